@@ -9,7 +9,16 @@ import click
 from meshd.base.names import some_names
 from meshd.base.options import Option
 from meshd.base.units import parse_seconds
-from meshd.cli.output import FAILED, NEEDS_ATTENTION, USAGE, Home, Json, print_error
+from meshd.cli.output import (
+    FAILED,
+    NEEDS_ATTENTION,
+    USAGE,
+    Home,
+    Json,
+    format_bytes,
+    format_duration,
+    print_error,
+)
 from meshd.client.mesh import Mesh
 from meshd.host.adapters.terminal import (
     print_json,
@@ -54,7 +63,8 @@ def diff(
 
     It compares the tables in pyproject.toml with what this daemon has ordered. The exit code is 1
     if anything would change, and otherwise 0, or 8 if a difference needs a person. An error never
-    has the code 1. Orders that wait for a pass are listed, but are no difference.
+    has the code 1. Orders that wait for a pass are listed, but are no difference. Each change
+    comes with an estimate of the bytes that it sends, and of the time that they take.
 
     Example: meshd diff --prune
     """
@@ -124,12 +134,26 @@ def _print_item(item: dict[str, Any], outcome: str) -> None:
         outcome = "has no table any more; --prune stops it"
     elif item["action"] == "none":
         outcome = "is unchanged"
-    details = list(item["changes"])
+    details = [*item["changes"], *map(_describe_transfer, item["transfers"])]
     if item["waiting"]:
         details.append(f"waiting for {some_names(item['waiting'])}")
     details += (f"! {each['message']}: {each['command']}" for each in item["attention"])
     heading = f"{mark} {item['kind']} {item['name']} {outcome}"
     print_line(heading, *(f"    {line}" for line in details))
+
+
+def _describe_transfer(transfer: dict[str, Any]) -> str:
+    whole = format_bytes(transfer["whole_bytes"])
+    packed = format_bytes(transfer["bytes"])
+    is_packed = transfer["bytes"] < transfer["whole_bytes"]
+    node = transfer["node"] or "a node"
+    if transfer["takes_s"] is None:
+        text = f"sends up to {whole} to {node}"
+        text += f", or about {packed} over a slow route" if is_packed else ""
+    else:
+        size = f"about {packed} instead of {whole}" if is_packed else whole
+        text = f"sends {size} to {node}, in about {format_duration(transfer['takes_s'])}"
+    return "; ".join((text, *transfer["notes"]))
 
 
 def _print_total(plan: dict[str, Any], tense: str) -> None:

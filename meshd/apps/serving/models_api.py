@@ -37,6 +37,7 @@ from meshd.daemon.api.http import Duplex
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.schema.services import ServiceDetail
 from meshd.daemon.applications.loader import Application
+from meshd.daemon.handlers.dry_runs import stored_sizes
 from meshd.daemon.tasks import task_group
 from meshd.orbits.sky.timescale import format_time
 from protocols.errors import MeshError, NotFound
@@ -228,7 +229,9 @@ class ModelsApi(Application):
         self._context.check_store()
         group = self._own_group(model)
         changes = self.serving.controllers.update(group, request)
-        return replace(self.served_model(group.deployment.spec.name), changes=changes)
+        earlier = stored_sizes(self._context, group.deployment.blobs if request.dry_run else ())
+        summary = self.served_model(group.deployment.spec.name)
+        return replace(summary, changes=changes, earlier_blobs=earlier)
 
     def _own_group(self, model: str) -> ControllerGroup:
         """Return the group of a model that was served from this daemon, or raise `MeshError`."""

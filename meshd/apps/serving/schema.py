@@ -309,6 +309,10 @@ class ServedModel(msgspec.Struct):
     """A phrase for each difference that a request to serve or update makes; empty if none."""
     room: dict[str, int] = {}
     """The number of items for which there is room, by each limit that a dry run counts against."""
+    earlier_blobs: dict[str, int | None] = {}
+    """The size of each blob of the version that a dry run would replace, by CID. It is null for a
+    blob that this daemon lacks.
+    """
 
 
 class FramesRequest(Request, frozen=True):

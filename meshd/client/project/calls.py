@@ -46,9 +46,12 @@ class ProjectCalls:
             MeshError: Any error with which the daemon would refuse a change. The message has a
                 line for each item that fails.
         """
+        from meshd.client.project.transfers import estimate_transfers
+
         with self._plan(project, prune, 0, warn) as plan:
             for item in plan.items:
                 plan.warn_of(item)
+                item.transfers = estimate_transfers(self._client, item)
         return plan.to_record()
 
     def apply(

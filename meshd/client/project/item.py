@@ -1,7 +1,7 @@
 """The plan for one item of a project: what differs from its table, and how to order the change."""
 
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,6 +11,8 @@ from meshd.client.connection import Client
 from meshd.client.project.file import ProjectFile
 from meshd.client.project.keys import WorkKind
 from meshd.client.project.metadata import project_name
+from meshd.host.jobfiles.content import BlobSet
+from protocols.types import Cid
 
 Record: TypeAlias = dict[str, Any]
 """An answer of the daemon."""
@@ -36,6 +38,16 @@ class ItemPlan:
     """The number of items for which there is room, by each limit that the action counts against."""
     order: Callable[[], Record] = dict
     """Performs the action, and returns the daemon's answer."""
+    blobs: BlobSet = field(default_factory=BlobSet)
+    """The blobs of the version that the action orders."""
+    is_divided: bool = False
+    """Whether a node gets only the blobs of its platform, or of its stage of a model."""
+    earlier_blobs: dict[Cid, int | None] = field(default_factory=dict)
+    """The sizes of the blobs of the present version, with None for those that the daemon lacks."""
+    receivers: dict[str, bool] = field(default_factory=dict)
+    """The names of the nodes that get the version, and whether each has the present one."""
+    transfers: list[Record] = field(default_factory=list)
+    """The estimates of what the action sends, which only `diff` makes."""
 
     def propose(self, planned: Record, order: Callable[[], Record], *, is_new: bool) -> None:
         """Take the answer to a dry run, and make `order` the action if it changes anything."""
@@ -44,7 +56,18 @@ class ItemPlan:
             self.changes = planned["changes"]
             self.warnings = planned["warnings"]
             self.room = planned.get("room", {})
+            self.earlier_blobs = planned.get("earlier_blobs", {})
             self.order = order
+
+    def sends(self, blobs: BlobSet, spec: Record) -> None:
+        """Note the blobs that the action sends, given its job's specification."""
+        self.blobs = blobs
+        self.is_divided = any(len(spec.get(key) or ()) > 1 for key in ("environments", "image"))
+
+    def goes_to(self, nodes: Iterable[str], present: Iterable[Record]) -> None:
+        """Note the names of the action's nodes, given the records of the item's present nodes."""
+        holders = {node["node_name"] for node in present}.difference(self.waiting)
+        self.receivers = {name: name in holders for name in nodes}
 
     def needs(self, message: str, *command: str) -> None:
         """Note a difference that `apply` leaves alone, and the words that follow `meshd KIND`."""
@@ -53,7 +76,7 @@ class ItemPlan:
 
     def to_record(self) -> Record:
         keys = ("kind", "name", "action", "changes", "waiting", "attention", "is_listed")
-        return {key: getattr(self, key) for key in keys}
+        return {key: getattr(self, key) for key in (*keys, "transfers")}
 
 
 @dataclass(frozen=True)

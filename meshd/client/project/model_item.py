@@ -46,6 +46,10 @@ def plan(planning: Planning, item: ItemPlan, present: Record | None) -> None:
         order = partial(order_model, planning.client, built, is_update=bool(present))
         planned = order(dry_run=True)
     item.propose(planned, partial(order, dry_run=False), is_new=not present)
+    replicas = present["replicas"] if present else ()
+    item.sends(built.package.blobs, built.request.get("server", {}).get("spec", {}))
+    item.is_divided |= len(built.request.get("parts", ())) > 1
+    item.goes_to((row["node_name"] for row in replicas), replicas)
     if present and item.action == "none" and present["rolled_back"]:
         message = (
             f"this version has failed to load ({present['update_code']}), so the old one goes on"

@@ -43,6 +43,10 @@ def plan(planning: Planning, item: ItemPlan, present: Record | None) -> None:
         item.needs(message, "update", name, *option)
     else:
         item.propose(planned, partial(request.order, path, body, False), is_new=not present)
+        assert request.job is not None
+        nodes = (node["node_name"] for node in planned["nodes"] if not node["left_out"])
+        item.sends(request.job.blobs, request.job.spec)
+        item.goes_to(nodes, present["nodes"] if present else ())
     if present:
         _note_nodes(item, present, planned, request.nodes, option)
 

@@ -119,6 +119,7 @@ def plan(planning: Planning, item: ItemPlan, listed: Record | None) -> None:
     """Compare a service's table with the service of that name, wherever it was started."""
     work = DescribedWork.from_table(planning.file, "service", item.name)
     request = ServiceRequest.from_work(planning.client, work, planning.warn)
+    item.sends(request.job.blobs, request.job.spec)
     again = "apply again at the next contact"
     try:
         present = _find(planning.client, item.name)
@@ -138,6 +139,8 @@ def plan(planning: Planning, item: ItemPlan, listed: Record | None) -> None:
         item.needs(f"{message}; {again}", "show", item.name)
     else:
         item.propose(planned, partial(request.update, item.name, planning.wait_s), is_new=False)
+        hosts = filter(None, (present["node_name"], *present["guardians"]))
+        item.receivers = dict.fromkeys(hosts, True)
     if fault := request.guardians_fault(present):
         item.needs(f"{fault}; stop it and apply again, which keeps its state", "stop", item.name)
 

@@ -75,6 +75,8 @@ def plan(planning: Planning, item: ItemPlan, present: Record | None) -> None:
         return item.needs(f"{fault}; {_RESTART}", "stop", item.name)
     planned = request.check(replace=bool(present))
     item.propose(planned, partial(request.order, replace=bool(present)), is_new=not present)
+    item.sends(request.job.blobs, request.job.spec)
+    item.goes_to(planned.get("nodes", ()), present["nodes"] if present else ())
     if others := planned["other_nodes"]:
         message = f"`on` lacks {some_names(others)}, but a running job cannot lose a node"
         item.needs(f"{message}; {_RESTART}", "stop", item.name)

@@ -35,3 +35,8 @@ def dry_run_facts(
 def earlier_files(spec: JobSpec | None) -> list[JsonObject]:
     """Return the files of the version that a request would replace, as its client lists them."""
     return [msgspec.to_builtins(file) for file in spec.files] if spec else []
+
+
+def stored_sizes(context: DaemonContext, cids: Sequence[Cid]) -> dict[str, int | None]:
+    """Return the size of each blob of an earlier version, or None for one that is not stored."""
+    return {cid: context.blobs.size(cid) for cid in cids}

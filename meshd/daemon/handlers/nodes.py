@@ -27,11 +27,11 @@ from meshd.daemon.api.schema import (
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.gpus import gpu_statuses
+from meshd.daemon.handlers.link_totals import saved_bytes
 from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at
 from meshd.daemon.health import problem_groups, problems_by_node
 from meshd.daemon.problems import problems_of, store_problem
 from meshd.daemon.sandbox import sandbox_status
-from meshd.daemon.handlers.link_totals import saved_bytes
 from meshd.daemon.saved_files import SavedFile
 from meshd.daemon.security import trust_status
 from meshd.daemon.sky_health import nodes_behind

@@ -51,6 +51,12 @@ class PlannedChanges(msgspec.Struct):
     """The number of items for which there is room, by each limit that a dry run counts against."""
     earlier_files: list[JsonObject] = []
     """The `files` of the version that a dry run would replace."""
+    earlier_blobs: dict[str, int | None] = {}
+    """The size of each blob of the version that a dry run would replace, by CID. It is null for a
+    blob that this daemon lacks.
+    """
+    nodes: list[str] = []
+    """Names of the nodes that a standing job's request means."""
 
 
 class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

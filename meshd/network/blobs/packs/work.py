@@ -20,7 +20,7 @@ from meshd.core.ports import BlobPort
 from meshd.network.blobs.packs.matching import Matcher
 from meshd.network.blobs.packs.segments import PackWriter, unpacked
 from protocols.errors import MeshError
-from protocols.pack import BASE_BYTES_MIN, Packing, base_tag
+from protocols.pack import BASE_BYTES_MIN, BASES_MAX, Packing, base_tag
 from protocols.types import Cid
 
 SAVING_MIN = 0.1
@@ -70,7 +70,7 @@ def _make_pack(request: PackBlob, size: int, store: BlobPort) -> list[Event]:
     read = partial(_read, store)
     with store.using(request.cid, *sizes):
         writer = PackWriter(request.cid, size, Matcher(sizes, read), read, request.rate_bps)
-        saving_min = max(SAVING_MIN, request.rate_bps / PACKING_BPS)
+        saving_min = saving_min_at(request.rate_bps)
         share = writer.predicted_share()
         if share > 1 - saving_min:
             return [BlobPacked(request.cid)]
@@ -90,10 +90,23 @@ def _bases_to_search(request: PackBlob, size: int, store: BlobPort) -> dict[Cid,
         if (base_size := store.size(cid) or 0) >= BASE_BYTES_MIN
     }
     offered = (stored[tag] for tag in request.tags if tag in stored)
-    room = min(size * SEARCH_BPS / request.rate_bps, SEARCHED_FACTOR * size + SEARCHED_EXTRA_BYTES)
-    sizes = {}
-    for cid, base_size in sorted(offered, key=lambda base: size_distance(base[1], size)):
-        if base_size <= room and store.read(cid, 0, 0, whole=False) is not None:
+    readable = (base for base in offered if store.read(base[0], 0, 0, whole=False) is not None)
+    return bases_worth_searching(readable, size, request.rate_bps)
+
+
+def saving_min_at(rate_bps: float) -> float:
+    """Return the share of a blob that its pack must be predicted to save on a route."""
+    return max(SAVING_MIN, rate_bps / PACKING_BPS)
+
+
+def bases_worth_searching(
+    bases: Iterable[tuple[Cid, int]], size: int, rate_bps: float
+) -> dict[Cid, int]:
+    """Choose among bases and their sizes as many as a route repays, the nearest in size first."""
+    room = min(size * SEARCH_BPS / rate_bps, SEARCHED_FACTOR * size + SEARCHED_EXTRA_BYTES)
+    sizes: dict[Cid, int] = {}
+    for cid, base_size in sorted(bases, key=lambda base: size_distance(base[1], size)):
+        if base_size <= room and len(sizes) < BASES_MAX:
             sizes[cid] = base_size
             room -= base_size
     return sizes

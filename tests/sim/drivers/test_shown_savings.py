@@ -1,0 +1,136 @@
+"""`diff` predicts the bytes and the time of an update, and fetches and the status show savings."""
+
+import random
+from pathlib import Path
+
+import pytest
+
+from meshd.cli import project as commands
+from meshd.cli import status
+from meshd.client.download import BlobDownload
+from sim import Simulation
+
+RATE_BPS = 256_000
+PROJECT = """
+[project]
+name = "harbour"
+version = "1.0"
+
+[tool.meshd.resident.watch]
+program = ["sh", "watch.sh"]
+file = ["watch.sh", "data"]
+on = ["sat"]
+healthy-after = "1s"
+"""
+
+
+def table(seed: int, rows: int = 20_000) -> bytes:
+    numbers = random.Random(seed)
+    return "".join(f"{row},{numbers.random():.6f},ship\n" for row in range(rows)).encode()
+
+
+def cables(**cable: float) -> dict:
+    return {
+        "members": ["ground", "sat"],
+        "cables": [{"between": ["ground", "sat"], **cable}],
+        "node": {"blobs": "cached"},
+        "duration": "2h",
+    }
+
+
+def transfers(client, project: Path) -> list[dict]:
+    return [each for item in client.diff(project)["items"] for each in item["transfers"]]
+
+
+def saved(client) -> int:
+    return client.status()["saved_received_bytes"]
+
+
+def apply(mesh: Simulation, project: Path, version: int) -> float:
+    """Apply a project, and return the seconds until the satellite has its files."""
+    began_s = mesh.now_s
+    mesh.client("ground").apply(project)
+    while True:
+        mesh.run_for("100ms")
+        programs = mesh.client("sat").residents()
+        if programs and programs[0]["nodes"][0]["version"] == version:
+            used_s = mesh.now_s - began_s
+            mesh.run_for("30s")
+            return used_s
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Path:
+    (tmp_path / "pyproject.toml").write_text(PROJECT)
+    (tmp_path / "watch.sh").write_text("sleep 100000\n")
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/ships.csv").write_bytes(table(1))
+    return tmp_path
+
+
+@pytest.mark.long
+def test_the_estimates_of_updates_agree_with_their_transfers(project):
+    edits = {
+        "ships.csv": table(1).replace(b"\n9000,", b"\n9000.5,"),
+        "boats.csv": table(2),
+        "noise.bin": random.Random(3).randbytes(200_000),
+    }
+    with Simulation(cables(rate_bps=RATE_BPS), allow_commands=True) as mesh:
+        mesh.run_for("3m")
+        ground = mesh.client("ground")
+        sat = mesh.client("sat")
+        apply(mesh, project, 1)
+        assert transfers(ground, project) == []
+        for version, (name, data) in enumerate(edits.items(), 2):
+            (project / "data" / name).write_bytes(data)
+            blobs = ground._client.get("/v1/blobs")
+            (estimate,) = transfers(ground, project)
+            assert ground._client.get("/v1/blobs") == blobs
+            assert (estimate["node"], estimate["whole_bytes"]) == ("sat", len(data))
+            before = saved(sat)
+            used_s = apply(mesh, project, version)
+            sent = len(data) - (saved(sat) - before)
+            print("ROW", name, estimate, sent, used_s, commands._describe_transfer(estimate))
+            assert estimate["bytes"] == pytest.approx(sent, rel=0.1, abs=2_000)
+            assert estimate["takes_s"] == pytest.approx(used_s, rel=0.25, abs=1.5)
+
+        cid = sat.put(table(4))
+        download = BlobDownload(ground._client, "sat")
+        assert b"".join(download.chunks(cid)) == table(4)
+        assert download.facts["bytes"] == len(table(4))
+        assert download.facts["saved_bytes"] > len(table(4)) / 2
+        assert sat.status()["saved_sent_bytes"] >= download.facts["saved_bytes"]
+
+        cid = sat.put(b"".join(b"%d," % (n % 9) for n in range(50_000)))  # One piece is enough.
+        download = BlobDownload(ground._client, "sat")
+        assert len(b"".join(download.chunks(cid))) == 100_000
+        assert download.facts["saved_bytes"] > 99_000
+
+
+@pytest.mark.long
+def test_an_unknown_rate_and_a_lost_version_are_named(project):
+    with Simulation(cables(), allow_commands=True) as mesh:
+        mesh.run_for("10s")
+        ground = mesh.client("ground")
+        apply(mesh, project, 1)
+        assert status._saved(ground.status()) == []
+        (project / "data/ships.csv").write_bytes(table(1) + b"end\n")
+        (estimate,) = transfers(ground, project)
+        assert commands._describe_transfer(estimate).startswith("sends up to 388.9 kB to sat, or ")
+        assert estimate["bytes"] < 1_000
+        assert estimate["notes"] == [
+            "the time is unknown: the rate of a standing link is not known"
+        ]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rate_bps", [1e9, 1e6])
+def test_the_contact_plan_decides_whether_anything_is_packed(project, rate_bps):
+    (project / "pyproject.toml").write_text(PROJECT.replace('"sat"', '"s-1-1"'))
+    link = {"isl": "none", "ground_rate_bps": rate_bps}
+    scenario = {"constellation": "D:8000:0:2/1/0", "stations": ["Singapore"], "link": link}
+    with Simulation(scenario, allow_commands=True) as mesh:
+        mesh.run_for("10s")
+        (estimate,) = transfers(mesh.client("Singapore"), project)
+    assert (estimate["bytes"] == estimate["whole_bytes"]) == (rate_bps == 1e9)
+    assert estimate["takes_s"] == pytest.approx(8 * estimate["bytes"] / rate_bps, abs=0.1)
