@@ -8,6 +8,10 @@ import pytest
 from meshd.cli import project as commands
 from meshd.cli import status
 from meshd.client.download import BlobDownload
+from meshd.client.project.item import ItemPlan
+from meshd.client.project.transfers import estimate_transfers
+from meshd.host.jobfiles.content import Content
+from protocols.cid import cid_of
 from sim import Simulation
 
 RATE_BPS = 256_000
@@ -17,8 +21,8 @@ name = "harbour"
 version = "1.0"
 
 [tool.meshd.resident.watch]
-program = ["sh", "watch.sh"]
-file = ["watch.sh", "data"]
+program = "watch:main"
+file = ["data"]
 on = ["sat"]
 healthy-after = "1s"
 """
@@ -62,7 +66,7 @@ def apply(mesh: Simulation, project: Path, version: int) -> float:
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
     (tmp_path / "pyproject.toml").write_text(PROJECT)
-    (tmp_path / "watch.sh").write_text("sleep 100000\n")
+    (tmp_path / "watch.py").write_text("import time\n\ndef main(client):\n    time.sleep(1e6)\n")
     (tmp_path / "data").mkdir()
     (tmp_path / "data/ships.csv").write_bytes(table(1))
     return tmp_path
@@ -94,21 +98,21 @@ def test_the_estimates_of_updates_agree_with_their_transfers(project):
             assert estimate["bytes"] == pytest.approx(sent, rel=0.1, abs=2_000)
             assert estimate["takes_s"] == pytest.approx(used_s, rel=0.25, abs=1.5)
 
-        cid = sat.put(table(4))
+        cid = sat._client.put_blob(table(4))
         download = BlobDownload(ground._client, "sat")
         assert b"".join(download.chunks(cid)) == table(4)
         assert download.facts["bytes"] == len(table(4))
         assert download.facts["saved_bytes"] > len(table(4)) / 2
         assert sat.status()["saved_sent_bytes"] >= download.facts["saved_bytes"]
 
-        cid = sat.put(b"".join(b"%d," % (n % 9) for n in range(50_000)))  # One piece is enough.
+        cid = sat._client.put_blob(b"".join(b"%d," % (n % 9) for n in range(50_000)))  # One piece is enough.
         download = BlobDownload(ground._client, "sat")
         assert len(b"".join(download.chunks(cid))) == 100_000
         assert download.facts["saved_bytes"] > 99_000
 
 
 @pytest.mark.long
-def test_an_unknown_rate_and_a_lost_version_are_named(project):
+def test_an_unknown_rate_gives_both_sizes_and_no_time(project):
     with Simulation(cables(), allow_commands=True) as mesh:
         mesh.run_for("10s")
         ground = mesh.client("ground")
@@ -134,3 +138,17 @@ def test_the_contact_plan_decides_whether_anything_is_packed(project, rate_bps):
         (estimate,) = transfers(mesh.client("Singapore"), project)
     assert (estimate["bytes"] == estimate["whole_bytes"]) == (rate_bps == 1e9)
     assert estimate["takes_s"] == pytest.approx(8 * estimate["bytes"] / rate_bps, abs=0.1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("listed_size", [None, 100_000])
+def test_an_old_version_that_the_daemon_lacks_is_named(listed_size):
+    """The blob is missing before the dry run, or is lost between that and its download."""
+    item = ItemPlan("standing", "sizes", "update", receivers={"sat": True})
+    item.blobs.add(Content.of(random.Random(1).randbytes(100_000)))
+    item.earlier_blobs = {cid_of(b"gone"): listed_size}
+    with Simulation(cables()) as mesh:
+        mesh.run_for("10s")
+        (estimate,) = estimate_transfers(mesh.client("ground")._client, item)
+    assert estimate["bytes"] == 100_000
+    assert "the old version is not at hand to compare with" in estimate["notes"]
