@@ -1,12 +1,14 @@
 """`diff` predicts the bytes and the time of an update, and fetches and the status show savings."""
 
 import random
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from meshd.cli import project as commands
-from meshd.cli import status
+from meshd.cli import status, transfer_progress
 from meshd.client.download import BlobDownload
 from meshd.client.project.item import ItemPlan
 from meshd.client.project.transfers import estimate_transfers
@@ -94,7 +96,6 @@ def test_the_estimates_of_updates_agree_with_their_transfers(project):
             before = saved(sat)
             used_s = apply(mesh, project, version)
             sent = len(data) - (saved(sat) - before)
-            print("ROW", name, estimate, sent, used_s, commands._describe_transfer(estimate))
             assert estimate["bytes"] == pytest.approx(sent, rel=0.1, abs=2_000)
             assert estimate["takes_s"] == pytest.approx(used_s, rel=0.25, abs=1.5)
 
@@ -105,7 +106,9 @@ def test_the_estimates_of_updates_agree_with_their_transfers(project):
         assert download.facts["saved_bytes"] > len(table(4)) / 2
         assert sat.status()["saved_sent_bytes"] >= download.facts["saved_bytes"]
 
-        cid = sat._client.put_blob(b"".join(b"%d," % (n % 9) for n in range(50_000)))  # One piece is enough.
+        cid = sat._client.put_blob(
+            b"".join(b"%d," % (n % 9) for n in range(50_000))
+        )  # One piece is enough.
         download = BlobDownload(ground._client, "sat")
         assert len(b"".join(download.chunks(cid))) == 100_000
         assert download.facts["saved_bytes"] > 99_000
@@ -152,3 +155,16 @@ def test_an_old_version_that_the_daemon_lacks_is_named(listed_size):
         (estimate,) = estimate_transfers(mesh.client("ground")._client, item)
     assert estimate["bytes"] == 100_000
     assert "the old version is not at hand to compare with" in estimate["notes"]
+
+
+def test_the_jump_to_a_pack_is_not_shown_as_a_rate(monkeypatch):
+    shown = []
+    monkeypatch.setattr(transfer_progress, "time", SimpleNamespace(monotonic=count().__next__))
+    progress = transfer_progress.TransferProgress(quiet=True)
+    monkeypatch.setattr(progress, "show", shown.append)
+    for done, saved_bytes in (1_000, 0), (50_000, 90_000), (60_000, 90_000):
+        progress.advance(done, 100_000, saved_bytes)
+    assert shown[1:] == [
+        "50.0 kB of 100.0 kB (50%), 90.0 kB saved",
+        "60.0 kB of 100.0 kB (60%), 10.0 kB/s unpacked, 4.0 s left, 90.0 kB saved",
+    ]
