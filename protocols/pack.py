@@ -4,7 +4,7 @@ A `Want` with `PackTerms` lets the source answer with `Packed`, the first piece 
 a blob too, and the requester fetches the rest of it as usual. A source that makes no pack ignores
 the terms, as release 0.11.0 does.
 
-A pack is a sequence of `Segment` in MessagePack, each after its length as four big-endian bytes.
+A pack is a sequence of `PackSegment` in MessagePack, each after its length as four big-endian bytes.
 Each segment but the last stands for 2 MiB of the blob. It may refer to *bases*, which are blobs
 that both nodes have.
 """
@@ -88,7 +88,7 @@ class BaseRange(msgspec.Struct, frozen=True, array_like=True, order=True):
     """Number of bytes."""
 
 
-class Segment(msgspec.Struct, frozen=True, array_like=True):
+class PackSegment(msgspec.Struct, frozen=True, array_like=True):
     """The part of a pack that stands for the next `SEGMENT_BYTES` of its blob."""
 
     ranges: Annotated[tuple[BaseRange, ...], Meta(max_length=RANGES_MAX)]

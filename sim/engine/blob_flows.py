@@ -16,7 +16,7 @@ from math import ceil
 from meshd.core import BlobRejected, BlobStored, Effect, Event, PieceWritten
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.fetch import BlobFetch
-from meshd.network.blobs.packs.negotiation import Stage
+from meshd.network.blobs.packs.negotiation import PackStage
 from meshd.network.blobs.paths import (
     MULTIPATH_BYTES_MIN,
     PATHS_NS,
@@ -270,7 +270,7 @@ class BlobFlows:
 
     def _awaits_pack(self, flow: BlobFlow) -> bool:
         """Return whether a node needs more pieces to find its route slow and ask for a pack."""
-        if flow.fetch.negotiation.stage in (Stage.DECLINED, Stage.DOWNLOADING):
+        if flow.fetch.negotiation.stage in (PackStage.DECLINED, PackStage.DOWNLOADING):
             return False
         rate = min(arc.link_rate(self._simulator.now) for arc in flow.subflows[0].arcs)
         is_slow = 8 * SECOND * rate <= PACKED_BPS_MAX

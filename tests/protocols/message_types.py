@@ -12,11 +12,11 @@ from msgspec import inspect as types
 import protocols
 from protocols.certificate import Certificate
 from protocols.codecs import Codec
-from protocols.pack import Segment
+from protocols.pack import PackSegment
 from protocols.receipt import WorkReceipt
 from protocols.record import Statement
 
-EMBEDDED = (Statement, Certificate, WorkReceipt, Segment)
+EMBEDDED = (Statement, Certificate, WorkReceipt, PackSegment)
 """The structs that messages carry as bytes, because a signature covers them or a pack has them."""
 
 WRITTEN_OUT = {

@@ -13,7 +13,7 @@ from meshd.host.adapters.base_log import BASES_FILE
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.network.blobs.packs.work import perform_pack_effect
 from protocols.cid import cid_of
-from protocols.pack import SEGMENT_BYTES, BaseRange, Packing, Segment, base_tag
+from protocols.pack import SEGMENT_BYTES, BaseRange, Packing, PackSegment, base_tag
 from sim.engine.blob_store import MemoryBlobStore
 from tests.network.blobs.pack_inputs import edited, noise, table
 
@@ -82,14 +82,14 @@ def test_a_tag_is_of_no_use_to_another_requester():
 
 BASE = noise(100_000)
 INVALID = {
-    "a bomb": Segment((), zstd.compress(bytes(64 * MIB))),
-    "too short": Segment((), zstd.compress(b"x")),
-    "a wrong hash": Segment((), zstd.compress(bytes(1_000))),
-    "no frame": Segment((), b"no frame"),
-    "an unnamed base": Segment((BaseRange(1, 0, 1_000),), b""),
-    "beyond the base": Segment((BaseRange(0, 200_000, 1_000),), b""),
-    "a tiny prefix": Segment((BaseRange(0, 0, 1),), zstd.compress(bytes(1_000))),
-    "a huge prefix": Segment((BaseRange(0, 0, 1 << 30),), b""),
+    "a bomb": PackSegment((), zstd.compress(bytes(64 * MIB))),
+    "too short": PackSegment((), zstd.compress(b"x")),
+    "a wrong hash": PackSegment((), zstd.compress(bytes(1_000))),
+    "no frame": PackSegment((), b"no frame"),
+    "an unnamed base": PackSegment((BaseRange(1, 0, 1_000),), b""),
+    "beyond the base": PackSegment((BaseRange(0, 200_000, 1_000),), b""),
+    "a tiny prefix": PackSegment((BaseRange(0, 0, 1),), zstd.compress(bytes(1_000))),
+    "a huge prefix": PackSegment((BaseRange(0, 0, 1 << 30),), b""),
     "no segment": "text",
 }
 

@@ -38,7 +38,7 @@ type Read = Callable[[Cid, int, int], bytes]
 """A function that returns a range of a blob, given its offset and its length."""
 
 
-class Place(NamedTuple):
+class BasePosition(NamedTuple):
     """A position in a base. It may lie outside the base, if a match begins later."""
 
     base: Cid
@@ -65,7 +65,7 @@ class Matcher:
         self._read = read
         self._indexes: dict[Cid, _Index] = {}
 
-    def locate(self, cell: bytes) -> Place | None:
+    def locate(self, cell: bytes) -> BasePosition | None:
         """Return where a cell of the new blob would begin in a base, or None if it is in none."""
         weak = None
         windows = cache(lambda length: _unique(_checksums(cell[:length], 1)))
@@ -79,8 +79,8 @@ class Matcher:
             votes = Counter((index.positions[found[hits]] - offsets[hits]).tolist())
             for offset, count in votes.most_common(1):
                 if count > 1:
-                    return Place(base, offset)
-                weak = weak or Place(base, offset)
+                    return BasePosition(base, offset)
+                weak = weak or BasePosition(base, offset)
         return weak
 
     def _index(self, base: Cid) -> _Index:

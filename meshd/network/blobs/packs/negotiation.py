@@ -7,7 +7,7 @@ from protocols.pack import Packing, PackTerms
 from protocols.types import Cid
 
 
-class Stage(Enum):
+class PackStage(Enum):
     """How far a fetch has come with its request for a pack."""
 
     UNASKED = auto()
@@ -28,7 +28,7 @@ class Negotiation:
 
     tenant: str = ""
     """The party for which the blob is fetched, or "" if it must have no bases."""
-    stage: Stage = Stage.UNASKED
+    stage: PackStage = PackStage.UNASKED
     terms: PackTerms | None = None
     bases: tuple[Cid, ...] = ()
     """The offered bases."""
@@ -45,13 +45,13 @@ class Negotiation:
     @property
     def holds_requests(self) -> bool:
         """Whether no piece may be requested, because a pack will probably make it needless."""
-        is_offered = self.stage is Stage.ASKING and self.offset is not None and bool(self.bases)
-        return is_offered or self.stage in (Stage.SEARCHING, Stage.UNPACKING)
+        is_offered = self.stage is PackStage.ASKING and self.offset is not None and bool(self.bases)
+        return is_offered or self.stage in (PackStage.SEARCHING, PackStage.UNPACKING)
 
     @property
     def is_due(self) -> bool:
         """Whether the next request asks for a pack, for which it must be for a single piece."""
-        return self.stage is Stage.ASKING and self.offset is None
+        return self.stage is PackStage.ASKING and self.offset is None
 
     def terms_at(self, offset: int) -> PackTerms | None:
         """Return the terms that a request for this offset carries, and remember that it does."""
@@ -62,11 +62,11 @@ class Negotiation:
     def on_piece(self, offset: int) -> None:
         """Take a plain piece that answers the request for a pack as its refusal."""
         if offset == self.offset:
-            self.stage = Stage.DECLINED
+            self.stage = PackStage.DECLINED
             self.offset = None
 
     def forget_request(self) -> None:
         """Begin anew, because the source or the contact has changed before the answer came."""
         self.offset = None
-        if self.stage is Stage.ASKING:
-            self.stage = Stage.UNASKED
+        if self.stage is PackStage.ASKING:
+            self.stage = PackStage.UNASKED

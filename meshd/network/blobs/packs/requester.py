@@ -15,7 +15,7 @@ from meshd.core import (
     WriteBlob,
 )
 from meshd.network.blobs.fetch import BlobFetch
-from meshd.network.blobs.packs.negotiation import Negotiation, Stage
+from meshd.network.blobs.packs.negotiation import Negotiation, PackStage
 from meshd.network.blobs.packs.speeds import SourceSpeeds
 from meshd.network.blobs.queues import FetchQueues
 from meshd.network.blobs.requests import PieceRequests
@@ -64,14 +64,14 @@ class PackRequester:
     def prepare(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         """Begin to ask for a pack, if a running fetch has not yet and its route is slow."""
         negotiation = fetch.negotiation
-        if negotiation.stage is not Stage.UNASKED or not fetch.gaps:
+        if negotiation.stage is not PackStage.UNASKED or not fetch.gaps:
             return []
         rate_bps = self.speeds.slow_bps(self._queues.sources[fetch.source])
         if rate_bps is None:
             return []
         negotiation.terms = PackTerms(rate_bps)
         negotiation.bases = ()
-        negotiation.stage = Stage.ASKING
+        negotiation.stage = PackStage.ASKING
         return self._find_bases(fetch, fetch.size)
 
     def on_sized(self, fetch: BlobFetch, size: int) -> list[Effect]:
@@ -82,17 +82,17 @@ class PackRequester:
     def _find_bases(self, fetch: BlobFetch, size: int | None) -> list[Effect]:
         """Ask the store which bases to offer for a blob, whose size may be unknown."""
         negotiation = fetch.negotiation
-        if negotiation.stage is not Stage.ASKING or not negotiation.tenant:
+        if negotiation.stage is not PackStage.ASKING or not negotiation.tenant:
             return []
-        negotiation.stage = Stage.SEARCHING
+        negotiation.stage = PackStage.SEARCHING
         return [FindBases(fetch.cid, negotiation.tenant, self._position_of(fetch.cid), size)]
 
     def on_bases(self, fetch: BlobFetch, found: BasesFound, now: Instant) -> list[Effect]:
         """Offer the bases that the store has found, and repeat a request that lacked them."""
         negotiation = fetch.negotiation
-        if negotiation.stage is not Stage.SEARCHING or negotiation.terms is None:
+        if negotiation.stage is not PackStage.SEARCHING or negotiation.terms is None:
             return []
-        negotiation.stage = Stage.ASKING
+        negotiation.stage = PackStage.ASKING
         negotiation.bases = found.bases[:BASES_MAX]
         rate_bps = negotiation.terms.rate_bps
         tags = tuple(base_tag(self._me, base) for base in negotiation.bases)
@@ -124,7 +124,7 @@ class PackRequester:
         if not (is_offered and is_free and packed.size < packing.size - fetch.received_bytes):
             return self.fall_back(fetch, now)
         again = self._queues.restart(fetch, now)
-        again.negotiation.stage = Stage.DOWNLOADING
+        again.negotiation.stage = PackStage.DOWNLOADING
         again.negotiation.pack = packed.cid
         again.negotiation.packing = packing
         again.byte_hops = fetch.byte_hops
@@ -135,9 +135,9 @@ class PackRequester:
     def on_pack_stored(self, fetch: BlobFetch, size: int) -> list[Effect]:
         """Have a complete pack unpacked, unless that is under way."""
         negotiation = fetch.negotiation
-        if negotiation.stage is Stage.UNPACKING or negotiation.packing is None:
+        if negotiation.stage is PackStage.UNPACKING or negotiation.packing is None:
             return []
-        negotiation.stage = Stage.UNPACKING
+        negotiation.stage = PackStage.UNPACKING
         fetch.on_complete(size)
         return [UnpackBlob(fetch.name, negotiation.packing)]
 
@@ -156,7 +156,7 @@ class PackRequester:
     def fall_back(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         """Discard any pack, and fetch the blob as it is from the same source."""
         effects = self._discard(fetch.negotiation.pack)
-        negotiation = Negotiation(fetch.negotiation.tenant, Stage.DECLINED)
+        negotiation = Negotiation(fetch.negotiation.tenant, PackStage.DECLINED)
         self._queues.restart(fetch, now).negotiation = negotiation
         return effects
 
@@ -164,7 +164,7 @@ class PackRequester:
         """Discard the pack of a blob that has arrived, and record the blob as a base."""
         negotiation = fetch.negotiation
         effects = self._discard(negotiation.pack)
-        if negotiation.stage is Stage.UNPACKING:
+        if negotiation.stage is PackStage.UNPACKING:
             self.saved_bytes += max(0, size - fetch.received_bytes)
         if negotiation.tenant and size >= BASE_BYTES_MIN:
             effects.append(KeepAsBase(fetch.cid, negotiation.tenant, self._position_of(fetch.cid)))

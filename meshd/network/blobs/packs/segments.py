@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshd.network.blobs.packs.matching import WINDOW_BYTES, Matcher, Place, Read
+from meshd.network.blobs.packs.matching import WINDOW_BYTES, BasePosition, Matcher, Read
 from protocols.errors import UNREADABLE, ProtocolError
 from protocols.pack import (
     BASES_MAX,
@@ -20,7 +20,7 @@ from protocols.pack import (
     SEGMENT_BYTES,
     BaseRange,
     Packing,
-    Segment,
+    PackSegment,
 )
 from protocols.types import Cid
 
@@ -69,7 +69,7 @@ class PackWriter:
         self._matcher = matcher
         self._read = read
         self._rate_bps = rate_bps
-        self._next: Place | None = None
+        self._next: BasePosition | None = None
         """The place of the next cell, if it has moved as far as the one before it."""
         self.bases: list[Cid] = []
 
@@ -86,7 +86,7 @@ class PackWriter:
             encoded = msgspec.msgpack.encode(self._as_copy(data) or self._as_frame(data))
             yield len(encoded).to_bytes(LENGTH_BYTES) + encoded
 
-    def _as_copy(self, data: bytes) -> Segment | None:
+    def _as_copy(self, data: bytes) -> PackSegment | None:
         """Return a segment without a frame, if the data continues the previous match unchanged."""
         if self._next is None:
             return None
@@ -95,10 +95,10 @@ class PackWriter:
             return None
         if self._read(base, offset, len(data)) != data:
             return None
-        self._next = Place(base, offset + len(data))
-        return Segment((BaseRange(self._number_of(base), offset, len(data)),), b"")
+        self._next = BasePosition(base, offset + len(data))
+        return PackSegment((BaseRange(self._number_of(base), offset, len(data)),), b"")
 
-    def _as_frame(self, data: bytes) -> Segment:
+    def _as_frame(self, data: bytes) -> PackSegment:
         ranges = _merged(sorted(self._ranges_like(data)))
         prefix = _prefix(ranges, self.bases, self._read)
         frame = _compress(data, prefix, FASTEST_LEVEL)
@@ -107,8 +107,10 @@ class PackWriter:
         for level in SLOWER_LEVELS:
             is_repaid = level.gain * link_s > level.byte_s * work_bytes
             if is_repaid and self._size <= level.blob_bytes_max:
-                return Segment(ranges, min(frame, _compress(data, prefix, level.number), key=len))
-        return Segment(ranges, frame)
+                return PackSegment(
+                    ranges, min(frame, _compress(data, prefix, level.number), key=len)
+                )
+        return PackSegment(ranges, frame)
 
     def _ranges_like(self, data: bytes) -> Iterator[BaseRange]:
         """Yield the surroundings of each cell's place. A changed cell follows the one before it."""
@@ -116,7 +118,7 @@ class PackWriter:
         for at in range(0, len(data), cell_bytes):
             if place := self._matcher.locate(data[at : at + cell_bytes]) or self._next:
                 base, offset = place
-                self._next = Place(base, offset + cell_bytes)
+                self._next = BasePosition(base, offset + cell_bytes)
                 low = max(0, offset - MARGIN_BYTES)
                 high = min(self._matcher.sizes[base], offset + cell_bytes + MARGIN_BYTES)
                 if high - low >= WINDOW_BYTES:
@@ -141,14 +143,14 @@ def unpacked(pack: Cid, packing: Packing, read: Read) -> Iterator[bytes]:
         encoded = read(pack, at + LENGTH_BYTES, min(length, 2 * SEGMENT_BYTES))
         at += LENGTH_BYTES + length
         try:
-            segment = msgspec.msgpack.decode(encoded, type=Segment)
+            segment = msgspec.msgpack.decode(encoded, type=PackSegment)
             data = _expand(segment, min(SEGMENT_BYTES, packing.size - offset), packing.bases, read)
         except (*UNREADABLE, zstd.ZstdError) as error:
             raise ProtocolError("bad-piece", f"the pack {pack} is invalid: {error}") from error
         yield data
 
 
-def _expand(segment: Segment, size: int, bases: Sequence[Cid], read: Read) -> bytes:
+def _expand(segment: PackSegment, size: int, bases: Sequence[Cid], read: Read) -> bytes:
     ranges = segment.ranges
     if sum(each.length for each in ranges) > PREFIX_BYTES_MAX:
         raise ValueError("a prefix is too long")
