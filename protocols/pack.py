@@ -4,9 +4,9 @@ A `Want` with `PackTerms` lets the source answer with `Packed`, the first piece 
 a blob too, and the requester fetches the rest of it as usual. A source that makes no pack ignores
 the terms, as release 0.11.0 does.
 
-A pack is a sequence of `PackSegment` in MessagePack, each after its length as four big-endian bytes.
-Each segment but the last stands for 2 MiB of the blob. It may refer to *bases*, which are blobs
-that both nodes have.
+A pack is a sequence of `PackSegment` in MessagePack, each after its length as four big-endian
+bytes. Each segment but the last stands for 2 MiB of the blob. It may refer to *bases*, which are
+blobs that both nodes have.
 """
 
 from hashlib import blake2b
@@ -47,7 +47,7 @@ _Tag = Annotated[bytes, Meta(min_length=TAG_BYTES, max_length=TAG_BYTES)]
 
 
 class PackTerms(msgspec.Struct, frozen=True, array_like=True):
-    """What a source must know to make a pack for a requester."""
+    """The facts that a source needs to make a pack for a requester."""
 
     rate_bps: Annotated[int, Meta(ge=1, le=PACKED_BPS_MAX)]
     """The rate of the route, which decides how much CPU time a smaller pack is worth."""

@@ -24,7 +24,7 @@ class PackStage(Enum):
 
 @dataclass(slots=True)
 class Negotiation:
-    """What a fetch has asked for, and the pack that it has been given."""
+    """The terms on which a fetch has asked for a pack, and the pack that it has been given."""
 
     tenant: str = ""
     """The party for which the blob is fetched, or "" if it must have no bases."""

@@ -112,7 +112,9 @@ class PackProvider:
         return None
 
     def _remember(self, peer: NodeId, answer: _Answer) -> None:
-        cid, pack, packing = answer.outcome.cid, answer.outcome.pack, answer.outcome.packing
+        cid = answer.outcome.cid
+        pack = answer.outcome.pack
+        packing = answer.outcome.packing
         answers = self._answers[cid] = self._answers.pop(cid, {})
         if pack and packing and (peer not in answers or answers[peer].outcome.pack != pack):
             saved_bytes = packing.size - self._pins.sizes.get(pack, packing.size)

@@ -22,7 +22,7 @@ from meshd.network.blobs.requests import PieceRequests
 from meshd.network.context import NodeContext
 from protocols.blob import Packed
 from protocols.pack import BASE_BYTES_MIN, BASES_MAX, PackTerms, base_tag
-from protocols.types import SECOND, Cid, Instant
+from protocols.types import SECOND, Cid, Duration, Instant
 
 SETBACKS_MAX = 3
 """Number of packs that sources may lose without any progress, before the blob comes as it is."""
@@ -103,7 +103,7 @@ class PackRequester:
 
     def _sized_from(self, fetch: BlobFetch, rate_bps: int, now: Instant) -> int:
         """Return the size from which a further round trip adds little to a blob's transfer."""
-        delay_ns = self._router.delays_from(self._me, now).get(fetch.source, 0)
+        delay_ns: Duration = self._router.delays_from(self._me, now).get(fetch.source, 0)
         round_trip_ns = 2 * delay_ns + self._queues.sources[fetch.source].window.wait_ns
         return SIZED_ROUND_TRIPS * (ROUND_TRIP_BYTES + rate_bps * round_trip_ns // (8 * SECOND))
 

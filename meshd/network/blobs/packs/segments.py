@@ -47,13 +47,16 @@ class Level(NamedTuple):
     gain: float
     """The share by which it typically shortens a frame of the fastest level."""
     byte_s: float
-    """Its CPU time for each byte of a segment and its prefix."""
+    """The CPU time for each byte of a segment and its prefix."""
     blob_bytes_max: int
     """The size of the largest blob for which the wait is acceptable, since a pass may be short."""
 
 
 FASTEST_LEVEL = 3
+"""The level at which every segment is compressed first."""
+
 SLOWER_LEVELS = (Level(19, 0.25, 500e-9, 8 << 20), Level(9, 0.12, 20e-9, 1 << 30))
+"""The levels that may replace it, the strongest first."""
 
 
 class PackWriter:

@@ -33,8 +33,10 @@ SEARCH_BPS = 240e6
 """The rate of a route on which the search of one base as large as the blob takes 3% of its time."""
 
 SEARCHED_FACTOR = 6
+"""Maximum total size of the searched bases, as a multiple of the blob's size."""
+
 SEARCHED_EXTRA_BYTES = 16 << 20
-"""On any route, the searched bases have at most that multiple of the blob's size, plus this."""
+"""Bytes that are added to that maximum, so that a small blob may have larger bases."""
 
 
 type PackEffect = KeepAsBase | FindBases | PackBlob | UnpackBlob
