@@ -44,6 +44,7 @@ from sim.scenario.actions import (
     FaultAction,
     FlipBit,
     GpuAction,
+    Infer,
     KeyAction,
     PublishSky,
     Readmit,
@@ -58,7 +59,12 @@ from sim.scenario.actions import (
 from sim.scenario.actions.base import PlacedAction
 from sim.scenario.dishes import with_access
 from sim.scenario.errors import ScenarioError, at_key, under_key
-from sim.scenario.job_table_entries import table_mistakes, with_plain_tables, with_table_defaults
+from sim.scenario.job_table_entries import (
+    check_requests,
+    table_mistakes,
+    with_plain_tables,
+    with_table_defaults,
+)
 from sim.scenario.lineage import reuse_mistakes
 from sim.scenario.node_selection import link_ends
 from sim.scenario.own_functions import check_names, with_sources
@@ -454,6 +460,8 @@ def _check_own_keys(action: Action, prefix: str) -> None:
     """Check the keys that only one kind of action has. `prefix` begins each key path."""
     if isinstance(action, Disturb | Calm):
         _check_impairment(action, prefix)
+    if isinstance(action, Infer):
+        check_requests(action, prefix)
     if (
         isinstance(action, GpuAction)
         and action.gpu_memory_mb

@@ -13,7 +13,7 @@ from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.formats.hypatia import FILES
 from meshd.queries.interchange.bookings import read_bookings
 from protocols.errors import InputError
-from sim.scenario.actions import Action, NodeSelector, PublishSky, Submit
+from sim.scenario.actions import Action, Infer, NodeSelector, PublishSky, Submit, TableAction
 from sim.scenario.node_selection import as_names
 from sim.scenario.schema import Scenario
 
@@ -81,7 +81,7 @@ def named_files(scenario: Scenario) -> tuple[str, ...]:
     actions = (each for each in scenario.timeline if isinstance(each, PublishSky))
     values = (getattr(action, field) for action in actions for field in FILE_FIELDS)
     names = (name for value in (scenario.bookings or (), *values) for name in listed(value))
-    jobs = (each for each in (*scenario.jobs, *scenario.timeline) if isinstance(each, Submit))
+    jobs = (each for each in (*scenario.jobs, *scenario.timeline) if isinstance(each, TableAction))
     return tuple(dict.fromkeys((*names, *(job.table for job in jobs if job.table))))
 
 
@@ -120,6 +120,8 @@ def with_version_files(scenario: Scenario, path_of: Callable[[str], str]) -> Sce
     def moved_action(action: Action) -> Action:
         if isinstance(action, PublishSky):
             return replace(action, **{key: moved(getattr(action, key)) for key in FILE_FIELDS})
+        if isinstance(action, Infer) and action.table:
+            return replace(action, table=paths.get(action.table, action.table))
         return moved_job(action) if isinstance(action, Submit) else action
 
     timeline = tuple(map(moved_action, scenario.timeline))

@@ -1,7 +1,7 @@
 """Finds the columns of a table that give the keys of a job, and reads their cells."""
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from meshd.base.intake.coordinates import CoordinateColumns, find_coordinates
@@ -9,6 +9,7 @@ from meshd.base.intake.no_readings import is_missing
 from meshd.base.intake.tables import TableRow, column_names
 from meshd.base.names import did_you_mean
 from meshd.base.units import is_duration, parse_seconds
+from sim.scenario.actions import Infer, TableAction
 from sim.scenario.cells import Units, parse_id, parse_number, parse_quantity, time_units
 
 IN_S = time_units("s", ("d", "h", "min", "s", "ms", "us", "ns"), without="")
@@ -32,6 +33,12 @@ _IN_MIB = Units(
 )
 """Units of memory, with their sizes in mebibytes. All are binary, as in `parse_mebibytes`."""
 
+_TOKEN_LIMITS = ("first_token_within", "last_token_within")
+"""The keys of `infer` that are durations."""
+
+_TOKEN_COUNTS = ("tokens", "prompt_tokens")
+"""The keys of `infer` that are whole numbers."""
+
 _QUANTITIES = (
     dict.fromkeys(("at", "estimate_s", "deadline_s", "checkpoint_s"), (IN_S, "s"))
     | dict.fromkeys(("model_bytes", "input_bytes", "output_bytes"), (_IN_BYTES, "bytes"))
@@ -51,12 +58,19 @@ _TEXTS = ("from", "to", "place", "name", "id", "user", "verify", "on", "operator
 COLUMN_KEYS = (*_QUANTITIES, *_COUNTS, *_FLAGS, *_TEXTS)
 """The keys that a column of a table can give."""
 
+REQUEST_KEYS = ("at", "from", "place", *_TOKEN_COUNTS, *_TOKEN_LIMITS)
+"""The keys that a column can give if the table belongs to an `infer` action."""
+
 AXES = {"lat": "latitude", "lon": "longitude"}
 """The keys of `columns` that name the coordinates of a request, each with its axis."""
 
 _OTHER_NAMES = {
     "at": "AT|TIME|TIME_?STAMP|DATE_?TIME|ARRIVAL(_TIME)?|(ARRIVED|SUBMITTED)(_AT)?",
     "place": "PLACE|CITY",
+    "tokens": "TOKENS|(NUM_)?(GENERATED|DECODE|OUTPUT|RESPONSE|COMPLETION)_?(TOKENS|LENGTH)",
+    "prompt_tokens": "(NUM_)?(PROMPT|CONTEXT|PREFILL|INPUT|REQUEST)_?(TOKENS|LENGTH)",
+    "first_token_within": "FIRST_TOKEN_WITHIN(_M?S)?",
+    "last_token_within": "LAST_TOKEN_WITHIN(_M?S)?",
 }
 """Patterns for the headings of the keys that public traces call by other names."""
 
@@ -85,21 +99,27 @@ class Source(NamedTuple):
         return tuple(filter(None, (self.column, *(column for _, column in self.terms))))
 
 
-def keys_of_heading(name: str) -> Iterator[str]:
+def column_keys(entry: TableAction) -> tuple[str, ...]:
+    """Return the keys that the columns of an action's table can give."""
+    return REQUEST_KEYS if isinstance(entry, Infer) else COLUMN_KEYS
+
+
+def keys_of_heading(name: str, keys: Sequence[str]) -> Iterator[str]:
     """Yield the keys for which a normalised heading stands, such as `input_bytes` for INPUT_MB."""
     stem, _, last = name.rpartition("_")
-    for key in COLUMN_KEYS:
+    for key in keys:
         pattern = _OTHER_NAMES.get(key, key.partition("_")[0].upper())
         has_unit = key in _QUANTITIES and _QUANTITIES[key][0].has(last)
         if re.fullmatch(pattern, stem if has_unit and stem else name):
             yield key
 
 
-def find_sources(row: TableRow, given: Mapping[str, str]) -> dict[str, Source]:
+def find_sources(row: TableRow, given: Mapping[str, str], keys: Sequence[str]) -> dict[str, Source]:
     """Return the source of each key that the table of a row gives.
 
     Args:
         given: The entry's `columns`, which take precedence over the headings.
+        keys: The keys that a heading can stand for.
 
     Raises:
         ValueError: If a given column is absent, or two columns give the same key.
@@ -109,7 +129,7 @@ def find_sources(row: TableRow, given: Mapping[str, str]) -> dict[str, Source]:
     found: dict[str, Source] = {}
     for name, heading in row.headings.items():
         bare = column_names([re.sub(r"[(\[].*", "", heading)])[0]
-        for key in keys_of_heading(bare):
+        for key in keys_of_heading(bare, keys):
             if key in chosen or name in taken:
                 continue
             if key in found:
@@ -166,6 +186,9 @@ def value_of(key: str, source: Source, row: TableRow) -> str | float | bool | No
     Raises:
         ValueError: If a cell is invalid.
     """
+    if key in _TOKEN_LIMITS:
+        seconds = value_of("deadline_s", source, row)
+        return None if seconds is None else f"{seconds:f}s"
     if source.terms:
         total = sum(
             weight * (parse_number(row.cells[column], row.headings[column]) if column else 1)
@@ -182,7 +205,7 @@ def value_of(key: str, source: Source, row: TableRow) -> str | float | bool | No
         if cell.lower() not in _TRUTHS:
             raise ValueError(f"{heading} is {cell!r}, which is neither true nor false")
         return _TRUTHS[cell.lower()]
-    if key in _COUNTS:
+    if key in _COUNTS or key in _TOKEN_COUNTS:
         number = parse_number(cell, heading)
         return int(number) if number.is_integer() else number
     return _quantity(key, row, source.column)

@@ -12,9 +12,9 @@ from typing import Any
 
 from meshd.base.escaping import csv_lines
 from meshd.base.names import did_you_mean
-from sim.scenario.actions import Submit
+from sim.scenario.actions import Infer, Submit, TableAction
 from sim.scenario.errors import ScenarioError
-from sim.scenario.job_columns import AXES, COLUMN_KEYS
+from sim.scenario.job_columns import AXES, column_keys
 from sim.scenario.times import from_numpy
 
 _NOT_WITH_TABLE = "count rate_hz arrivals id workflow published outputs_of reuse"
@@ -50,17 +50,20 @@ def with_plain_tables(scenario: Mapping[str, Any]) -> dict[str, Any]:
 
 def with_table_defaults(entry: dict[str, Any]) -> dict[str, Any]:
     """Fill in the required keys of a job that an entry with a `table` may leave out."""
-    return {"from": "", "to": "", "shards": 1} | entry if "table" in entry else entry
+    required = {"from": ""} if entry.get("do") == "infer" else {"from": "", "to": "", "shards": 1}
+    return required | entry if "table" in entry else entry
 
 
-def table_mistakes(job: Submit) -> Iterator[tuple[str, object, str]]:
+def table_mistakes(job: TableAction) -> Iterator[tuple[str, object, str]]:
     """Yield each rule about `table` as its key, whether the job breaks it, and a message."""
     for key in ("columns", "load"):
         yield key, getattr(job, key) and not job.table, "it needs a file in `table`"
+    plain = Infer(source="") if isinstance(job, Infer) else Submit(source="", sink="")
     for key in _NOT_WITH_TABLE.split():
-        yield key, job.table and getattr(job, key), f"it cannot apply to a `table`: remove `{key}`"
+        is_given = getattr(job, key, None) != getattr(plain, key, None)
+        yield key, job.table and is_given, f"it cannot apply to a `table`: remove `{key}`"
     given = job.columns or {}
-    known = (*COLUMN_KEYS, *AXES)
+    known = (*column_keys(job), *AXES)
     for key in given:
         message = f"no column can give {key!r}{did_you_mean(key, known)}"
         yield f"columns.{key}", key not in known, message
@@ -69,6 +72,17 @@ def table_mistakes(job: Submit) -> Iterator[tuple[str, object, str]]:
         len(AXES.keys() & given.keys()) == 1,
         "it needs both `lat` and `lon`, or neither",
     )
+
+
+def check_requests(action: Infer, prefix: str) -> None:
+    """Check the combinations of the keys of an `infer`. `prefix` begins each key path."""
+    has_frames = not (action.tokens or action.table)
+    of_tokens = ("prompt_tokens", "first_token_within", "last_token_within")
+    advice = "it applies to a language model: add `tokens`"
+    unfit = ((key, has_frames and getattr(action, key), advice) for key in of_tokens)
+    for key, is_wrong, message in (*table_mistakes(action), *unfit):
+        if is_wrong:
+            raise ScenarioError(message, prefix + key)
 
 
 def _as_csv(table: Any, where: str) -> str:

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from random import Random
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -19,12 +19,13 @@ from meshd.orbits.sky.places import point_of
 from meshd.orbits.sky.stations import GroundStation, great_circle_km
 from protocols.errors import NotFound
 from protocols.types import SECOND, Duration
-from sim.scenario.actions import Submit
+from sim.scenario.actions import Infer, Submit, TableAction
 from sim.scenario.cells import cells_of, parse_instant, reading
 from sim.scenario.files import action_from_mapping, check_action
 from sim.scenario.job_columns import (
     AXES,
     Source,
+    column_keys,
     coordinate_columns,
     find_sources,
     is_unit,
@@ -51,14 +52,14 @@ class TimedJob(NamedTuple):
 
     after_ns: Duration
     """Time between the start of the table and the job's submission."""
-    job: Submit
+    job: TableAction
 
 
 def read_jobs(
     text: str,
-    entry: Submit,
+    entry: TableAction,
     stations: Sequence[GroundStation],
-    resolve: Callable[[Submit], Submit],
+    resolve: Callable[[TableAction], TableAction],
     warn: Callable[[str], None],
 ) -> list[TimedJob]:
     """Return the jobs of a table in the order of their arrival.
@@ -113,19 +114,20 @@ def with_load(jobs: Sequence[TimedJob], load: float, rng: Random) -> list[TimedJ
         count = whole + (index in sampled)
         gap_ns = jobs[min(index + 1, len(jobs) - 1)].after_ns - after_ns
         for copy in range(count):
-            each = replace(job, id="") if copy else job
+            each = replace(job, id="") if copy and isinstance(job, Submit) else job
             scaled.append(TimedJob(after_ns + gap_ns * copy // count, each))
     return scaled
 
 
-def _rows_of(text: str, entry: Submit) -> Iterator[TableRow]:
+def _rows_of(text: str, entry: TableAction) -> Iterator[TableRow]:
     """Return the rows below the first line that names a key or one of the entry's `columns`."""
     given = [f"_{name}_" for name in column_names(list((entry.columns or {}).values()))]
 
     def is_header(names: list[str]) -> bool:
         words = [name for name in names if re.search("[A-Z]", name)]
         return any(
-            any(keys_of_heading(name)) or any(f"_{name}_" in each for each in given)
+            any(keys_of_heading(name, column_keys(entry)))
+            or any(f"_{name}_" in each for each in given)
             for name in words
         )
 
@@ -137,8 +139,10 @@ def _rows_of(text: str, entry: Submit) -> Iterator[TableRow]:
 class _JobReader:
     """Turns the rows of one table into jobs, and collects what it has to warn of."""
 
-    def __init__(self, first: TableRow, entry: Submit, stations: Sequence[GroundStation]) -> None:
-        self._sources = find_sources(first, entry.columns or {})
+    def __init__(
+        self, first: TableRow, entry: TableAction, stations: Sequence[GroundStation]
+    ) -> None:
+        self._sources = find_sources(first, entry.columns or {}, column_keys(entry))
         if "at" not in self._sources:
             advice = 'call one `at`, or name it, as in columns = { at = "start" }'
             raise ValueError(f"no column gives the time of a request: {advice}")
@@ -186,7 +190,7 @@ class _JobReader:
             raise ValueError(f"the time is {seconds:g} s, which is before the start")
         return round(seconds * SECOND)
 
-    def job_of(self, row: TableRow) -> Submit:
+    def job_of(self, row: TableRow) -> TableAction:
         """Return the job of a row, with the entry's defaults for the keys that the row lacks."""
         values: dict[str, Any] = {}
         units = [unit_beside(row, name, is_unit)[1] for name in self._used]
@@ -214,10 +218,14 @@ class _JobReader:
         keys = self._defaults | values
         if not keys["from"]:
             raise ValueError("the request has no origin: give `from`, or a place in the table")
+        if keys["do"] == "infer":
+            return _request_with(keys)
         return _job_with(keys | {"to": keys["to"] or keys["from"]})
 
-    def checked(self, job: Submit) -> Submit:
+    def checked(self, job: TableAction) -> TableAction:
         """Return a job, or raise `ValueError` if it would merge with an earlier one of its id."""
+        if isinstance(job, Infer):
+            return job
         if job.id and (job.source, job.id) in self._ids:
             raise ValueError(f"an earlier row has the id {job.id!r} too, and one id is one job")
         self._ids.add((job.source, job.id))
@@ -256,6 +264,13 @@ def _job_with(keys: dict[str, Any]) -> Submit:
         raise
     check_action(job, "")
     return job
+
+
+def _request_with(keys: dict[str, Any]) -> TableAction:
+    """Build and check a request to a language model."""
+    if not keys["tokens"]:
+        raise ValueError("the request has no tokens to generate: give `tokens`, or a column")
+    return cast(Infer, action_from_mapping(keys))
 
 
 def _is_timestamp(time: Source, row: TableRow) -> bool:

@@ -35,6 +35,7 @@ from sim.scenario.actions import (
     Settled,
     StopModel,
     Submit,
+    TableAction,
     TemporaryAction,
 )
 from sim.scenario.cells import reading
@@ -136,7 +137,7 @@ def steps_of(
     """
     at = entry.at
     rng = rng or random_stream(seed, "arrivals", where)
-    if isinstance(entry.action, Submit) and entry.action.table:
+    if isinstance(entry.action, TableAction) and entry.action.table:
         return _table_jobs(entry.action, at, scenario, topology, rng, where, warn)
     action = _resolve_drawn(entry.action, topology, seed, where)
     if isinstance(action, Submit | Serve):
@@ -372,7 +373,7 @@ def _jobs(
 
 
 def _table_jobs(
-    entry: Submit,
+    entry: TableAction,
     at: Instant,
     scenario: Scenario,
     topology: Topology,
@@ -384,12 +385,15 @@ def _table_jobs(
     key = f"{where}.table"
     name = Path(entry.table or "").name
     stations = topology.sky.stations if topology.sky else ()
-    given_ends = {end: getattr(entry, end) or topology.names[0] for end in ("source", "sink")}
+    ends = ("source", "sink") if isinstance(entry, Submit) else ("source",)
+    given_ends = {end: getattr(entry, end) or topology.names[0] for end in ends}
     resolve_nodes(msgspec.structs.replace(entry, **given_ends), topology.selectable, where)
 
-    def resolved(job: Submit) -> Submit:
-        job = cast(Submit, resolve_nodes(job, topology.selectable))
+    def resolved(job: TableAction) -> TableAction:
+        job = cast(TableAction, resolve_nodes(job, topology.selectable))
         job = msgspec.structs.replace(job, table=name)  # The jobs of a table share their model.
+        if not isinstance(job, Submit):
+            return job
         return cast(Submit, _placed(job, scenario, topology.folder, "", warn))
 
     with at_key(key):

@@ -109,7 +109,11 @@ MODEL_RULES = (
         lambda use: not use.table.server,
         "it applies only with `server = true`",
     ),
-    Rule("infer.window infer.wait", lambda use: use.table.tokens, "it applies only to frames"),
+    Rule(
+        "infer.window infer.wait",
+        lambda use: use.table.tokens or use.table.table,
+        "it applies only to frames",
+    ),
 )
 """The rules about the kinds of served models, which read nothing but the action."""
 

@@ -590,7 +590,7 @@ class _Client:
 
     def _inputs_of(self, request: RequestOutcome) -> bytes:
         rng = random_stream(self._world.seed, "request", request.source, request.sent_at)
-        return rng.randbytes(self._action.size_bytes)
+        return rng.randbytes(self._action.prompt_size)
 
     async def _body(self) -> AsyncIterator[bytes]:
         for request in tuple(self._waiting):

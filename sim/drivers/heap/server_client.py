@@ -47,7 +47,7 @@ async def ask_server(
                 log.check_answer(request_id, tokens, action.tokens)
                 code = ""
 
-    fields = {"prompt": "x" * action.size_bytes, "max_tokens": action.tokens, "stream": True}
+    fields = {"prompt": "x" * action.prompt_size, "max_tokens": action.tokens, "stream": True}
     headers = [(b"host", b"localhost"), (b"x-meshsim-request", request_id)]
     scope = {"method": "POST", "raw_path": b"/v1/completions", "query_string": b""}
     response = ServerResponse(relay, action.model, msgspec.json.encode(fields))

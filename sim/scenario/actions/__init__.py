@@ -177,6 +177,7 @@ __all__ = [
     "StopServiceAction",
     "Submit",
     "Swallow",
+    "TableAction",
     "Tell",
     "Undrain",
     "UpdateModel",
@@ -267,6 +268,7 @@ DURATION_FIELDS = (
     *("lasting", "lifetime", "by", "lag", "cost", "delay", "every", "down"),
     *("warning", "compute", "prompt_compute", "wait", "strict", "idle", "effective"),
     *("fails_after", "healthy_after", "watchdog", "start", "first_token", "start_timeout"),
+    *("first_token_within", "last_token_within"),
 )
 """The fields of timeline actions whose values are durations."""
 
@@ -274,6 +276,9 @@ ApplicationAction: TypeAlias = (
     OpenStream | ServeModel | UpdateModel | ModelServer | StopModel | Infer | MapCalls
 )
 """The actions that use the daemon's streams or model serving, which run above the node."""
+
+TableAction: TypeAlias = Submit | Infer
+"""The actions that can take their jobs or requests from a `table`."""
 
 GpuAction: TypeAlias = Submit | Serve | Standing | ServeModel | MapCalls | ResidentVersionAction
 """The actions whose work can ask for GPUs."""

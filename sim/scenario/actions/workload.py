@@ -6,6 +6,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from meshd.base.mesh_tables import Label, MemorySize, NodeSelector, Positive
+from meshd.base.units import parse_duration
 from protocols.bounds import (
     BLOB_BYTES_MAX,
     DEADLINE_S_MAX,
@@ -14,6 +15,7 @@ from protocols.bounds import (
 from protocols.gpus import GpuCount, GpuMemory
 from protocols.jobspec import FILE_PATH, VERIFY, JobPriority
 from protocols.servers import Concurrency
+from protocols.types import SECOND
 from sim.scenario.actions.base import (
     JOB_ID,
     Arrivals,
@@ -427,7 +429,10 @@ class StopModel(TimedAction, frozen=True, kw_only=True, tag="stop-model"):
 
 
 class Infer(TimedAction, frozen=True, kw_only=True, tag="infer"):
-    """An action that sends `count` requests at `rate_hz` from the node `from` to a model."""
+    """An action that sends `count` requests at `rate_hz` from the node `from` to a model.
+
+    Requests with a time limit or from a `table` count in the metric `on_time`.
+    """
 
     source: str = msgspec.field(name="from")
     """The node that sends the requests."""
@@ -445,6 +450,36 @@ class Infer(TimedAction, frozen=True, kw_only=True, tag="infer"):
     """Maximum number of frames in flight."""
     wait: str = "60s"
     """Time without an answer after which the frames in flight fail with `time-out`."""
+    prompt_tokens: Annotated[int, Meta(ge=0, le=1 << 24)] | UnsetType = UNSET
+    """Number of tokens in a prompt; `size_bytes` by default."""
+    first_token_within: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """Time after a request by which its first token must arrive; `last_token_within` by default."""
+    last_token_within: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """Time after a request by which its last token must arrive; `10m` by default."""
+    table: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """A file next to the scenario with one request in each row, whose times count from `at`.
+
+    Its columns can give `tokens`, `prompt_tokens`, both time limits, and `from` or a place.
+    """
+    columns: dict[str, str] | UnsetType = UNSET
+    """The column of `table` that gives each key, or a weighted sum like `2 + 0.05 * tokens`."""
+    load: Annotated[float, Meta(gt=0, le=1_000)] | UnsetType = UNSET
+    """Mean number of requests for each row of `table`, in the same span of time; 1 by default."""
+
+    @property
+    def prompt_size(self) -> int:
+        """Number of tokens in a prompt, or of bytes in a frame."""
+        return self.size_bytes if self.prompt_tokens is UNSET else self.prompt_tokens
+
+    @property
+    def has_deadline(self) -> bool:
+        """Whether the requests count in the metric `on_time`."""
+        return bool(self.first_token_within or self.last_token_within or self.table)
+
+    @property
+    def deadline_s(self) -> float:
+        """Time after a request with a deadline at which it is either on time or late."""
+        return parse_duration(self.last_token_within or "10m") / SECOND
 
 
 class MapCalls(RegionalAction, frozen=True, kw_only=True, tag="map"):

@@ -17,7 +17,7 @@ from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.experiment import prepare
 from sim.report.run_folder import RunRecord
-from sim.scenario.actions import Submit
+from sim.scenario.actions import Infer, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.schedule import schedule_of
 from sim.sweep.failures import FailedTrial
@@ -229,10 +229,14 @@ class FleetSearch:
             except ScenarioError as error:
                 raise trial.document.with_location(error) from None
             due = [
-                s.at + s.action.deadline_s * SECOND for s in steps if isinstance(s.action, Submit)
+                s.at + s.action.deadline_s * SECOND
+                for s in steps
+                if isinstance(s.action, Submit)
+                or (isinstance(s.action, Infer) and s.action.has_deadline)
             ]
             if not due and not scenario.script:
-                raise ScenarioError("the scenario has no jobs to size a fleet for: add [[jobs]]")
+                advice = "add [[jobs]], or an `infer` action with `first_token_within`"
+                raise ScenarioError(f"the scenario has no jobs to size a fleet for: {advice}")
             if due and max(due) > scenario.end:
                 last = f"{math.ceil((max(due) - scenario.start) / SECOND)}s"
                 lack = "the run ends before the last deadline, so it may not judge every job"
