@@ -456,6 +456,14 @@ def _check_placement(action: PlacedAction, prefix: str) -> None:
         raise ScenarioError("give `over` or `region`, not both", f"{prefix}region")
 
 
+def _check_model(action: ServeModel, prefix: str) -> None:
+    if action.server and action.stages:
+        raise ScenarioError("a server has no `stages`: remove one of the two", f"{prefix}stages")
+    timeout = action.start_timeout
+    if timeout and not 0 < parse_duration(timeout) <= 24 * HOUR:
+        raise ScenarioError("give a time above 0s, and of at most 1d", f"{prefix}start_timeout")
+
+
 def _check_own_keys(action: Action, prefix: str) -> None:
     """Check the keys that only one kind of action has. `prefix` begins each key path."""
     if isinstance(action, Disturb | Calm):
@@ -469,11 +477,8 @@ def _check_own_keys(action: Action, prefix: str) -> None:
     ):
         message = "`gpu_memory_mb` is a part of one GPU: remove it, or remove `gpus`"
         raise ScenarioError(message, f"{prefix}gpus")
-    if isinstance(action, ServeModel) and action.server and action.stages:
-        raise ScenarioError("a server has no `stages`: remove one of the two", f"{prefix}stages")
-    timeout = action.start_timeout if isinstance(action, ServeModel) else ""
-    if timeout and not 0 < parse_duration(timeout) <= 24 * HOUR:
-        raise ScenarioError("give a time above 0s, and of at most 1d", f"{prefix}start_timeout")
+    if isinstance(action, ServeModel):
+        _check_model(action, prefix)
     if isinstance(action, Renew | Readmit):
         _check_lifetime(action.lifetime, f"{prefix}lifetime")
     if isinstance(action, Revoke) and action.stale_after:

@@ -80,7 +80,8 @@ ALWAYS_USED = {
     "update-model": "name on operator compute stages model_bytes gpus gpu_memory_mb server",
     "model-server": "name start healthy first_token concurrency cores compute prompt_compute",
     "stop-model": "name",
-    "infer": "model count rate_hz size_bytes tokens",
+    "infer": "model count rate_hz size_bytes tokens prompt_tokens first_token_within"
+    " last_token_within table columns load",
     "map": "count rate_hz compute workers on retries idle stateful gpus gpu_memory_mb",
     "kill": "torn",
     "partition": "one_way",
