@@ -22,7 +22,10 @@ HealthPath: TypeAlias = Annotated[
     str, Meta(max_length=256, pattern=r"\A/[!-~]*\Z", description="a path such as /health")
 ]
 StartTimeout: TypeAlias = Annotated[float, Meta(gt=0, le=86_400)]
-Concurrency: TypeAlias = Annotated[int, Meta(ge=1, le=1_024)]
+CONCURRENCY_MAX = 1_024
+"""Maximum number of open requests at which a replica counts as fully busy."""
+
+Concurrency: TypeAlias = Annotated[int, Meta(ge=1, le=CONCURRENCY_MAX)]
 
 
 class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

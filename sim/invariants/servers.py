@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from meshd.apps.serving.servers.relay import REPLICA_LOST, RUNS_MAX
 from meshd.base.units import parse_duration
-from protocols.types import SECOND, Instant
+from protocols.types import SECOND, Duration, Instant
 from sim.engine.simulator import Simulator
 from sim.invariants.invariant import require
 from sim.outcomes.outcome import RequestOutcome
@@ -35,8 +35,26 @@ class ServerLife:
         """Return the tokens of an answer. Each names this process and its own position."""
         return [f"{self.number}.{position} " for position in range(count)]
 
+    @property
+    def is_running_healthy(self) -> bool:
+        return self.healthy_at is not None and self.ended_at is None
+
     def is_healthy_at(self, at: Instant) -> bool:
         return self.healthy_at is not None and self.healthy_at <= at <= (self.ended_at or at)
+
+
+@dataclass(slots=True)
+class ServerTurn:
+    """The record of one request in one server."""
+
+    arrived_at: Instant
+    started_at: Instant | None = None
+    first_token_ns: Duration = 0
+    """Time from `started_at` to the first token."""
+    last_token_ns: Duration = 0
+    """Time from `started_at` to the last token."""
+    shortage: str = ""
+    """The cause `power` or `heat`, if the server has worked beyond its spacecraft's limits."""
 
 
 class ServerLog:
@@ -47,15 +65,33 @@ class ServerLog:
         self.requests: dict[bytes, RequestOutcome] = {}
         """The requests that have been sent, by their ids."""
         self._runs: defaultdict[bytes, list[tuple[Instant, ServerLife]]] = defaultdict(list)
+        self._turns: dict[int, ServerTurn | None] = {}
+        """The latest turn of each request that has been sent, by the identity of its record."""
 
-    def on_arrival(self, life: ServerLife, request_id: bytes | None, now: Instant) -> None:
+    def on_sent(self, request: RequestOutcome) -> bytes:
+        """Record a request to a server, and return its id."""
+        request_id = b"%d" % len(self.requests)
+        self.requests[request_id] = request
+        self._turns[id(request)] = None
+        return request_id
+
+    def has_sent(self, request: RequestOutcome) -> bool:
+        return id(request) in self._turns
+
+    def turn_of(self, request: RequestOutcome) -> ServerTurn | None:
+        return self._turns.get(id(request))
+
+    def on_arrival(self, life: ServerLife, request_id: bytes | None, now: Instant) -> ServerTurn:
         """Check a request that a server has received. That of a user's program has no id."""
+        turn = ServerTurn(now)
         require(life.healthy_at is not None, "no request reaches a server before its health", life)
         if request_id in self.requests:
             runs = self._runs[request_id]
             runs.append((now, life))
             is_allowed = len(runs) == 1 or any(each.may_repeat for _, each in runs)
             require(is_allowed, "a request without `repeat` runs once", self.requests[request_id])
+            self._turns[id(self.requests[request_id])] = turn
+        return turn
 
     def check_answer(self, request_id: bytes, tokens: list[str], count: int) -> None:
         """Check the tokens of an answer that looks complete."""

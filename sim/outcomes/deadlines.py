@@ -15,6 +15,25 @@ UNDECIDED = "undecided"
 """The verdict on a job that has not ended, and whose deadline lies beyond the end of the run."""
 
 
+QUEUE = "queue"
+"""The cause of a late request that has waited in a busy server."""
+
+NO_REPLICA = "no_replica"
+"""The cause of a late request whose client could reach computers, but no healthy replica."""
+
+REQUEST_MEANINGS = {
+    QUEUE: "waited in a server that was busy with other requests",
+    NO_REPLICA: "waited for a replica of its model to become ready within reach",
+}
+"""The words that say what has happened to a request with a cause that no job can have."""
+
+
+def timed_verdicts(outcome: Outcome) -> list[tuple[Instant, str]]:
+    """Return the arrival time and the verdict of each job, and of each request with a deadline."""
+    jobs = [(job.submitted_at, verdict_of(job, outcome.finish)) for job in outcome.jobs]
+    return jobs + [(each.sent_at, each.verdict) for each in outcome.requests if each.verdict]
+
+
 def verdict_of(job: JobOutcome, finish: Instant) -> str:
     """Return `ON_TIME`, `UNDECIDED` or the cause of a job's miss, for a run that ends at `finish`.
 
@@ -30,13 +49,13 @@ def verdict_of(job: JobOutcome, finish: Instant) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Verdicts:
-    """The number of a run's jobs with each verdict of `verdict_of`."""
+    """The number of a run's jobs and requests with each verdict of `timed_verdicts`."""
 
     counts: Counter[str]
 
     @classmethod
     def of(cls, outcome: Outcome) -> Verdicts:
-        return cls(Counter(verdict_of(job, outcome.finish) for job in outcome.jobs))
+        return cls(Counter(verdict for _, verdict in timed_verdicts(outcome)))
 
     @property
     def on_time_share(self) -> float:

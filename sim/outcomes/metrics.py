@@ -11,7 +11,7 @@ from meshd.base.names import did_you_mean
 from meshd.scheduler.jobs.lateness import MEANINGS
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
 from sim.engine.frame_tally import FrameKind
-from sim.outcomes.deadlines import UNDECIDED, Verdicts
+from sim.outcomes.deadlines import REQUEST_MEANINGS, UNDECIDED, Verdicts
 from sim.outcomes.durations import (
     Durations,
     PacketTime,
@@ -33,6 +33,7 @@ from sim.outcomes.outcome import (
     Sample,
 )
 from sim.outcomes.parity import TOLERANCE_NS
+from sim.outcomes.tokens import fleet_tokens_per_s, joules_per_token
 from sim.outcomes.workflows import ground_bytes, needed_bytes, worst_time_ratio
 from sim.scenario.errors import ScenarioError
 from sim.scenario.schema import Expectation, Scenario
@@ -225,7 +226,8 @@ def _counted(meanings: dict[str, str]) -> dict[str, tuple[str, _Measure]]:
 
 def _late(cause: str) -> tuple[str, _Measure]:
     """Define the metric `late.<cause>`."""
-    return f"late jobs, of which each {MEANINGS[cause]}", lambda f: f.verdicts.counts[cause]
+    items, meanings = ("jobs", MEANINGS) if cause in MEANINGS else ("requests", REQUEST_MEANINGS)
+    return f"late {items}, of which each {meanings[cause]}", lambda f: f.verdicts.counts[cause]
 
 
 def _traffic(kind: FrameKind, frames: str) -> dict[str, tuple[str, _Measure]]:
@@ -315,6 +317,14 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         "rate of a response's tokens after its first, median of the complete responses",
         lambda f: median([rate for r in f.outcome.requests if (rate := r.tokens_per_s)] or [nan]),
     ),
+    "fleet_tokens_per_s": (
+        "tokens of all responses per second, from the first request to the last answer",
+        lambda f: fleet_tokens_per_s(f.outcome),
+    ),
+    "joules_per_token": (
+        "`energy_wh` in joules, divided by the tokens of all responses",
+        lambda f: joules_per_token(f.outcome),
+    ),
     "jobs_submitted": ("jobs submitted to a node", lambda f: len(f.outcome.jobs)),
     "jobs_completed": (
         "jobs with every result delivered",
@@ -333,7 +343,7 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         "share of the jobs that completed by their deadlines, without the undecided ones, 0 to 1",
         lambda f: f.verdicts.on_time_share,
     ),
-    **{f"late.{cause}": _late(cause) for cause in MEANINGS},
+    **{f"late.{cause}": _late(cause) for cause in (*MEANINGS, *REQUEST_MEANINGS)},
     "shards_delivered": (
         "shards whose result reached the sink, directly or through later stages",
         lambda f: sum(job.delivered for job in f.outcome.jobs),
@@ -375,9 +385,9 @@ METRICS: dict[str, tuple[str, _Measure]] = {
     ),
     **_counted(
         {
-            "energy_wh": "energy used by all runs of shards, including failed and unfinished ones",
+            "energy_wh": "energy used by replicas, resident programs and shards, even failed ones",
             "battery_wh": "the part of that energy that batteries supplied",
-            "gpu_energy_wh": "the part of `energy_wh` that GPUs used, if node.craft has gpu_w",
+            "gpu_energy_wh": "the part of `energy_wh` that shards used on GPUs, if they have gpu_w",
             "gpu_share": "share of the time of all GPUs for which they were lent, 0 to 1",
             "charge_share_mean": "state of charge of the running nodes, mean over time, 0 to 1",
             "charge_share_least": "lowest state of charge of any running node at any time, 0 to 1",

@@ -162,6 +162,8 @@ class RequestOutcome(msgspec.Struct):
     tokens: int | None = None
     """Number of tokens that have arrived from a language model, or None for a frame."""
     first_token_at: Instant | None = None
+    verdict: str = ""
+    """Either "on_time", "undecided" or the cause of a miss; "" if the request has no deadline."""
 
     @property
     def tokens_per_s(self) -> float | None:

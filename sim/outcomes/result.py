@@ -20,6 +20,7 @@ from sim.outcomes.outcome import (
     WHOLE_PEAK_COUNTER,
     Outcome,
 )
+from sim.outcomes.tokens import tokens_text
 from sim.outcomes.workflows import workflow_rows
 from sim.scenario.schema import WHOLE_MODES, Expectation, Scenario
 
@@ -215,7 +216,7 @@ def _gpu_rows(outcome: Outcome) -> list[tuple[str, str]]:
     if "gpu_share" not in counters:
         return []
     text = f"lent for {counters['gpu_share']:.1%} of their time"
-    if "gpu_energy_wh" in counters:
+    if counters.get("gpu_energy_wh"):
         text += f", {_three_digits(counters['gpu_energy_wh'])} Wh"
     if lost := sum(run.code == GPU_SHORTAGE for run in outcome.runs):
         text += f"; runs lost to sick GPUs: {lost:,}"
@@ -317,6 +318,8 @@ def _application_rows(result: RunResult) -> list[tuple[str, str]]:
         rows.append(("time to first token", _spread(result, "first_token_ms", "ms")))
     if not math.isnan(got.get("tokens_per_s", math.nan)):
         rows.append(("tokens per second", f"{got['tokens_per_s']:.1f}"))
+    if served := tokens_text(got):
+        rows.append(("fleet's output", served))
     return rows
 
 

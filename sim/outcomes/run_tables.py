@@ -50,7 +50,7 @@ CLIENT_LETTERS = tuple("client_letter_ms" if name == "letter_ms" else name for n
 
 REQUESTS = (
     *("model", "source", "sent_at_ns", "sent_after_s", "request_ms", "ending", "node", "code"),
-    *("first_token_ms", "tokens", "tokens_per_s"),
+    *("first_token_ms", "tokens", "tokens_per_s", "verdict"),
 )
 """Column names of `requests.csv`, which has one row per request to a served model."""
 
@@ -133,7 +133,7 @@ def _requests(outcome: Outcome) -> Rows:
         sent = (each.model, each.source, *_instant(each.sent_at, outcome))
         first = first_token_timing(each, outcome.finish)
         tokens = (first and first.time_ns / MILLISECOND, each.tokens, each.tokens_per_s)
-        yield (*sent, time_ns / MILLISECOND, ending, each.node, each.code, *tokens)
+        yield (*sent, time_ns / MILLISECOND, ending, each.node, each.code, *tokens, each.verdict)
 
 
 def _instant(at: Instant, outcome: Outcome) -> tuple[Instant, float]:

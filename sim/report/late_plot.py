@@ -8,7 +8,7 @@ from matplotlib.ticker import MaxNLocator
 
 from meshd.scheduler.jobs.lateness import LateCause
 from protocols.types import Instant
-from sim.outcomes.deadlines import ON_TIME, UNDECIDED, Verdicts, verdict_of
+from sim.outcomes.deadlines import NO_REPLICA, ON_TIME, QUEUE, UNDECIDED, Verdicts, timed_verdicts
 from sim.outcomes.outcome import DIRECTION_UTILISATION, Outcome
 from sim.outcomes.traffic import RECORDED_SHARE_MIN
 from sim.report.map_data import MapData
@@ -33,6 +33,8 @@ COLOURS: Mapping[str, str] = {
     LateCause.DOWNLINK: SERIES[6],
     LateCause.TOO_LONG: INK,
     LateCause.OTHER: SERIES[8],
+    QUEUE: SERIES[1],
+    NO_REPLICA: SERIES[7],
 }
 """The colour of each verdict. A resource has the colour of the cause that names it."""
 
@@ -157,8 +159,8 @@ def _draw_heading(axes: Axes, title: str) -> None:
 def _draw_verdicts(axes: Axes, outcome: Outcome, edges: Sequence[Instant], clock: TimeAxis) -> None:
     """Stack the late jobs of each interval by their causes, below those that were on time."""
     times: dict[str, list[float]] = {}
-    for job in outcome.jobs:
-        times.setdefault(verdict_of(job, outcome.finish), []).append(clock.after(job.submitted_at))
+    for at, verdict in timed_verdicts(outcome):
+        times.setdefault(verdict, []).append(clock.after(at))
     times.pop(UNDECIDED, None)
     order = sorted(times, key=lambda verdict: (verdict == ON_TIME, -len(times[verdict])))
     axes.hist(

@@ -459,6 +459,9 @@ def _check_placement(action: PlacedAction, prefix: str) -> None:
 def _check_model(action: ServeModel, prefix: str) -> None:
     if action.server and action.stages:
         raise ScenarioError("a server has no `stages`: remove one of the two", f"{prefix}stages")
+    if action.concurrency_per_gpu and (action.concurrency or action.gpu_memory_mb):
+        message = "it counts whole GPUs: remove `concurrency` and `gpu_memory_mb`"
+        raise ScenarioError(message, f"{prefix}concurrency_per_gpu")
     timeout = action.start_timeout
     if timeout and not 0 < parse_duration(timeout) <= 24 * HOUR:
         raise ScenarioError("give a time above 0s, and of at most 1d", f"{prefix}start_timeout")

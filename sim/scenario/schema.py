@@ -20,7 +20,7 @@ from meshd.orbits.contacts.access_profile import AccessProfile
 from meshd.orbits.contacts.link_policy import Ground, Lasers
 from meshd.orbits.contacts.plan import GIVEN_RATE_BPS
 from meshd.orbits.sky import parse_duration, parse_time
-from meshd.scheduler.power.spacecraft_table import SpacecraftTable
+from meshd.scheduler.power.spacecraft_table import Amount, SpacecraftTable
 from protocols.gpus import GpuCount, GpuMemory
 from protocols.types import Duration, Instant
 from sim.scenario.actions import (
@@ -129,6 +129,10 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     Add `:cone`, as in `odc:cone`, for eclipses with a penumbra.
     """
+    array_w: Amount | UnsetType = UNSET
+    """Power of the solar array in full sunlight, in place of that of `craft`."""
+    gpu_each_w: Amount | UnsetType = UNSET
+    """Power of each of the `gpus`. Their sum replaces the `gpu_w` of `craft`, in `work_w` too."""
     start_charge: Annotated[float, Meta(ge=0, le=1)] | UnsetType = UNSET
     """State of charge of every battery at the start, from 0 to 1. Default: that of an idle
     satellite at its place in its orbit.

@@ -105,7 +105,9 @@ MODEL_RULES = (
         "hidden states are sent only between two or more `stages`",
     ),
     Rule(
-        _model_keys("start healthy first_token concurrency cores start_timeout repeat"),
+        _model_keys(
+            "start healthy first_token concurrency concurrency_per_gpu cores start_timeout repeat"
+        ),
         lambda use: not use.table.server,
         "it applies only with `server = true`",
     ),
@@ -127,7 +129,7 @@ RULES = (
         "invariants link.lost_frames node.slots node.ground_slots node.speed node.craft node.commit"
         " node.crypto node.beats node.blobs node.roster node.operators node.upsets_per_h node.whole"
         " node.placement node.memory_mb hardware node.start_charge node.start_temperature_k"
-        " node.announce_condition node.gpus node.gpu_memory_mb"
+        " node.announce_condition node.gpus node.gpu_memory_mb node.array_w node.gpu_each_w"
         f" node.transfer_memory_mb node.throughput_bps {_storage_keys('node')}",
         lambda use: use.driver == "emulator",
         "the emulator runs no daemons",
@@ -160,7 +162,7 @@ RULES = (
     ),
     Rule("node.ground_slots", lambda use: not use.has_stations, "the scenario has no stations"),
     Rule(
-        "node.start_charge node.start_temperature_k",
+        "node.start_charge node.start_temperature_k node.array_w node.gpu_each_w",
         lambda use: use.scenario.node.craft == "none",
         "without node.craft, the satellites have mains power",
     ),

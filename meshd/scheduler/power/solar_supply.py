@@ -102,10 +102,10 @@ class RunForecast(NamedTuple):
 
 
 class PowerTotals(NamedTuple):
-    """The energy that shards have used on a node, and the extremes that its spacecraft reached."""
+    """The energy that work has used on a node, and the extremes that its spacecraft reached."""
 
     energy_j: float
-    """Energy of all runs of shards, including those that failed, were stopped or still run."""
+    """Energy of replicas and of all shards, even those that failed, were stopped or still run."""
     battery_j: float
     """The part of `energy_j` that the battery supplied."""
     charge_least: float
@@ -162,7 +162,7 @@ class SolarSupply:
         self._saved: PowerState | None = None
         """The state that the node found on its disk at startup, or None."""
         self._ended = Usage(0.0, 0.0)
-        """The energy of all runs that have ended since startup."""
+        """The energy of all runs that have ended since startup, and of earlier replica loads."""
         self._worst = WorstCase(math.inf, 0.0)
         """The lowest charge and the highest temperature since startup."""
         self._battery = BatteryUse()
@@ -174,6 +174,8 @@ class SolarSupply:
         self._runs: dict[str, PoweredRun] = {}
         self._replica_w = 0.0
         """The power that model replicas draw. It is metered, but not subject to admission."""
+        self._replica_run = PoweredRun(0.0, 0, 0, 0.0)
+        """The accounting of that power since its latest change."""
         self._check_at: Instant | None = None
         """Time of the next check for runs that exceed the energy or heat budget, or None."""
         self._waits: _Wait | None = None
@@ -221,7 +223,7 @@ class SolarSupply:
         """Return the totals and extremes from startup until `now`, without changing any state."""
         later = copy(self)
         later.at(now)
-        usages = [self._ended, *map(later._usage, self._runs.values())]
+        usages = [self._ended, *map(later._usage, (*self._runs.values(), self._replica_run))]
         energy_j, battery_j = map(sum, zip(*usages, strict=True))
         charge = later._worst.charge_j / self.craft.battery_j
         return PowerTotals(energy_j, battery_j, charge, later._worst.temperature_k, later._battery)
@@ -318,7 +320,9 @@ class SolarSupply:
 
     def set_replica_load(self, slots: float, now: Instant, gpu_share: float = 0.0) -> None:
         self.at(now)
+        self._ended = Usage(*map(add, self._ended, self._usage(self._replica_run)))
         self._replica_w = self._power_w(slots, gpu_share * min(1.0, slots))
+        self._replica_run = PoweredRun(self._replica_w, now, now, self._drawn)
         self._loads_changed(now)
 
     def gauges(self, now: Instant) -> tuple[float, float]:

@@ -34,10 +34,11 @@ from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError, NotFound
 from protocols.jobspec import File, JobSpec, Limits, ResidentSpec, ShardSpec
 from protocols.serve import CONTEXT_MAX, MESSAGE_BYTES_MAX
-from protocols.servers import ServerSettings
+from protocols.servers import CONCURRENCY_MAX, ServerSettings
 from protocols.stream import Target
 from protocols.types import SECOND, Cid
 from sim.drivers.heap.modelled_executor import ModelledExecutor
+from sim.drivers.heap.request_judge import RequestJudge
 from sim.drivers.heap.server_client import ask_server
 from sim.drivers.programs.application_world import Programs, WorldApplications
 from sim.engine.host import Host
@@ -61,6 +62,7 @@ from sim.scenario.actions import (
     StopModel,
     UpdateModel,
 )
+from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import as_names
 from sim.scenario.topology import Topology
 from sim.scenario.workload import with_gpus
@@ -338,6 +340,7 @@ class ApplicationUsers:
         self._warnings |= dict.fromkeys(_missing_costs(action))
         cid = host.blobs.put(blob)
         world.inject(host, BlobStored(cid, len(blob)))
+        action = _with_all_gpus(action, world)
         request = _request_of(action, cid)
         applications = self.applications.at(host)
         try:
@@ -417,15 +420,28 @@ class ApplicationUsers:
         for request in requests if action.tokens else ():
             request.tokens = 0
         self._requests += requests
-        client = _Client(world, action, requests, self._versions, self._history)
+        client = _Client(world, action, requests, self._versions, self._history, self._servers.log)
         host = world.host(action.source)
         if host.node is None:
             return client.fail(len(requests), SOURCE_DOWN)
         applications = self.applications.at(host)
         if action.tokens:
-            applications.nursery.start_soon(client.chat, applications.serving, self._servers.log)
+            applications.nursery.start_soon(client.chat, applications.serving)
         else:
             applications.nursery.start_soon(client.send_frames, applications.serving.gateway)
+
+
+def _with_all_gpus(action: ServeModel, world: World) -> ServeModel:
+    """Replace `concurrency_per_gpu` by the GPUs and the concurrency of each replica."""
+    if not action.concurrency_per_gpu:
+        return action
+    counts = (len(host.gpus.sizes_mb) for host in world.hosts_by_index if host.gpus)
+    gpus = action.gpus or min(counts, default=0)
+    if not 0 < (concurrency := gpus * action.concurrency_per_gpu) <= CONCURRENCY_MAX:
+        message = f"with {gpus} GPUs, a replica would take {concurrency:,} requests at once"
+        advice = f"set node.gpus so that it takes 1 to {CONCURRENCY_MAX:,}"
+        raise ScenarioError(f"{message}: {advice}", "concurrency_per_gpu")
+    return replace(action, gpus=gpus, concurrency=concurrency)
 
 
 def _request_of(action: ServeModel, cid: Cid) -> UpdateModelRequest:
@@ -497,7 +513,9 @@ class _Client:
         requests: list[RequestOutcome],
         models: list[_Model],
         history: HistoryLog,
+        log: ServerLog,
     ) -> None:
+        self._log = log
         self._world = world
         self._action = action
         self._models = models
@@ -508,22 +526,30 @@ class _Client:
         """The requests without an answer, including those that are not due yet."""
         self._sent = self._answered = 0
         """Numbers of requests sent, and of answers received, in the current session."""
+        self._judges = {
+            id(each): RequestJudge(world, log, each) for each in requests if action.has_deadline
+        }
+        for judge in self._judges.values():
+            judge.watch(action)
 
-    async def chat(self, serving: Serving, log: ServerLog) -> None:
+    async def chat(self, serving: Serving) -> None:
         """Send each request for tokens when it is due, without waiting for the others."""
         try:
             async with trio.open_nursery() as nursery:
                 while self._waiting:
                     await self._wait_for(self._waiting[0])
-                    request = self._waiting.popleft()
-                    kinds = {model.name: model.is_server for model in self._models}
-                    if kinds.get(request.model):
-                        context = self._world, serving.relay, log, self._action
-                        nursery.start_soon(ask_server, *context, request)
-                    else:
-                        nursery.start_soon(self._ask, serving.chats, request)
+                    nursery.start_soon(self._send_request, serving, self._waiting.popleft())
         finally:
             self.fail(len(self._waiting), SOURCE_DOWN)
+
+    async def _send_request(self, serving: Serving, request: RequestOutcome) -> None:
+        kinds = {model.name: model.is_server for model in self._models}
+        if kinds.get(request.model):
+            await ask_server(self._world, serving.relay, self._log, self._action, request)
+        else:
+            await self._ask(serving.chats, request)
+        if judge := self._judges.get(id(request)):
+            judge.decide()
 
     async def _ask(self, chats: Chats, request: RequestOutcome) -> None:
         """Generate one response. All prompts have the same first half, for the prefix cache."""

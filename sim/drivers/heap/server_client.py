@@ -23,8 +23,7 @@ async def ask_server(
     world: World, relay: ServerRelay, log: ServerLog, action: Infer, request: RequestOutcome
 ) -> None:
     """Stream one completion as a client of the endpoint does, and record it in `request`."""
-    request_id = b"%d" % len(log.requests)
-    log.requests[request_id] = request
+    request_id = log.on_sent(request)
     tokens: list[str] = []
     unread = ""
     is_refused = False

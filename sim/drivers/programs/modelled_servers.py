@@ -14,12 +14,13 @@ from meshd.apps.serving.servers.interface import ENDED, LINK_ERRORS, ServerProce
 from meshd.base.units import parse_duration
 from meshd.core import RunShard
 from meshd.daemon.tasks import task_group
+from meshd.scheduler.jobs.lateness import LateCause
 from protocols.errors import MeshError
 from protocols.servers import ServerSpec
 from protocols.types import SECOND, Duration
 from sim.engine.host import Host
 from sim.engine.modelled_residents import harm_resident
-from sim.invariants.servers import ServerLife, ServerLog
+from sim.invariants.servers import ServerLife, ServerLog, ServerTurn
 from sim.scenario.actions import ModelServer, ServeModel
 from sim.world import World
 
@@ -133,10 +134,29 @@ class _Server:
         self._busy_ns = ahead_ns
         return (self._behaviour.cores or 1) * taken_ns / SECOND
 
+    def _duration_of(self, work_ns: Duration) -> Duration:
+        return round(work_ns / (self.host.speed * self.host.speed_factor))
+
+    def _shortage(self) -> str:
+        """Return the cause `power` or `heat` if the spacecraft is beyond a limit now, or "".
+
+        A replica that cannot move goes on working, but a fleet that needs this is too small.
+        """
+        craft = self.host.config.work.craft
+        node = self.host.node
+        if not (
+            craft and node and (gauges := node.scheduler.runner.supply.gauges(self._world.now))
+        ):
+            return ""
+        charge, temperature_k = gauges
+        if charge < craft.floor:
+            return LateCause.POWER.value
+        return LateCause.HEAT.value if temperature_k > craft.hot_k else ""
+
     async def _compute(self, work_ns: Duration) -> None:
         """Wait for some work. Concurrent requests share the cores, as those of a batch do."""
         now = self._world.now
-        end = now + round(work_ns / (self.host.speed * self.host.speed_factor))
+        end = now + self._duration_of(work_ns)
         self._busy_ns += max(0, end - max(now, self._busy_until))
         self._busy_until = max(end, self._busy_until)
         await trio.sleep((end - now) / SECOND)
@@ -158,13 +178,19 @@ class _Server:
                     await link.send_all(b"HTTP/1.1 %d \r\nContent-Length: 0\r\n\r\n" % status)
                     return
                 request_id = dict(head.headers).get(b"x-meshsim-request")
-                self._log.on_arrival(self.life, request_id, self._world.now)
+                turn = self._log.on_arrival(self.life, request_id, self._world.now)
                 self._world.sometimes("a request waited in a server", not self._places.value)
                 async with self._places:
-                    await self._complete(link, http, head, b"".join(e.data for e in events[1:-1]))
+                    body = b"".join(each.data for each in events[1:-1])
+                    await self._complete(link, http, head, body, turn)
 
     async def _complete(
-        self, link: trio.abc.Stream, http: h11.Connection, head: h11.Request, body: bytes
+        self,
+        link: trio.abc.Stream,
+        http: h11.Connection,
+        head: h11.Request,
+        body: bytes,
+        turn: ServerTurn,
     ) -> None:
         """Generate an answer. Its head leaves with the first token, or else with the last."""
         try:
@@ -180,16 +206,21 @@ class _Server:
         data = http.send(h11.Response(status_code=200, headers=[("content-type", kind)]))
         count = request.max_completion_tokens or request.max_tokens or 0
         tokens = self.life.tokens(count if count > 0 else TOKENS)
+        whole_ns = work_ns + (len(tokens) - 1) * token_ns
+        turn.started_at = self._world.now
+        turn.first_token_ns = self._duration_of(work_ns)
+        turn.last_token_ns = self._duration_of(whole_ns)
         if request.stream:
             groups = batched(tokens[1:], max(1, GROUP_NS // max(1, token_ns)), strict=False)
             for group in (tokens[:1], *groups):
                 await self._compute(work_ns if data else len(group) * token_ns)
+                turn.shortage = turn.shortage or self._shortage()
                 events = (b"data: %s\n\n" % _encoded(head, request, each) for each in group)
                 await link.send_all(data + http.send(h11.Data(b"".join(events))))
                 data = b""
             last = b"data: [DONE]\n\n"
         else:
-            await self._compute(work_ns + (len(tokens) - 1) * token_ns)
+            await self._compute(whole_ns)
             last = _encoded(head, request, "".join(tokens))
         if head.method != b"HEAD":
             data += http.send(h11.Data(last))

@@ -1,10 +1,10 @@
 """Detects that a run has missed too many deadlines to reach a required share of jobs on time."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from protocols.types import Instant
-from sim.outcomes.recorder import JobLog
-from sim.scenario.actions import Cancel, Remove, Retry, Submit
+from sim.outcomes.recorder import JobLog, OutcomeRecorder
+from sim.scenario.actions import Cancel, Infer, Remove, Retry, Submit
 from sim.scenario.schedule import ScheduledAction
 from sim.scenario.schema import Scenario
 
@@ -13,14 +13,15 @@ ON_TIME_AT_MOST = "on_time_at_most"
 
 
 class MissLimit:
-    """Counts the failed jobs of a run against the number that it can afford.
+    """Counts the failed jobs and the late requests of a run against the number that it can afford.
 
     Args:
-        jobs: The number of jobs that the whole run submits.
+        jobs: The `planned_deadlines` of the whole run.
         on_time_min: The share of them that must be on time.
     """
 
-    def __init__(self, jobs: int, on_time_min: float) -> None:
+    def __init__(self, jobs: int, on_time_min: float, recorder: OutcomeRecorder) -> None:
+        self._recorder = recorder
         self._jobs = jobs
         self._on_time_min = on_time_min
         self._missed = 0
@@ -33,7 +34,7 @@ class MissLimit:
     @property
     def on_time_at_most(self) -> float:
         """The share of jobs on time if no more of them fail."""
-        return (self._jobs - self._missed) / self._jobs
+        return (self._jobs - self._missed - self._recorder.late_requests) / self._jobs
 
     def is_exceeded(self) -> bool:
         """Count the jobs that have failed since the last call, and return whether too many have."""
@@ -42,6 +43,15 @@ class MissLimit:
             self._missed += sum("completed" not in log.endings for log in ended)
             self._open = [log for log in self._open if not log.endings]
         return self.on_time_at_most < self._on_time_min
+
+
+def planned_deadlines(scenario: Scenario, steps: Sequence[ScheduledAction]) -> int:
+    """Return the number of jobs and requests that `on_time` counts, or 0 if it is not known."""
+    actions = [step.action for step in steps]
+    jobs = len(planned_jobs(scenario, steps))
+    if scenario.script or jobs < sum(isinstance(each, Submit) for each in actions):
+        return 0
+    return jobs + sum(a.count for a in actions if isinstance(a, Infer) and a.has_deadline)
 
 
 def planned_jobs(

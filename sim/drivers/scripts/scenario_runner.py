@@ -14,7 +14,7 @@ from meshd.orbits.sky import parse_duration
 from protocols.types import MILLISECOND, SECOND, Instant, JobId, PacketId
 from sim.drivers.heap.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
-from sim.drivers.scripts.miss_limit import ON_TIME_AT_MOST, MissLimit, planned_jobs
+from sim.drivers.scripts.miss_limit import ON_TIME_AT_MOST, MissLimit, planned_deadlines
 from sim.faults.ineffective import IneffectiveFaults
 from sim.faults.overlaps import ActiveFaults
 from sim.invariants.packets import packets_so_far
@@ -113,8 +113,8 @@ class ScenarioRunner:
         self._faults.random = {id(s.action): s.action for s in self._steps if s.is_random}
         self._sample_ns = parse_duration(scenario.sample_every)
         self._sample_at: Instant = scenario.start
-        jobs = len(planned_jobs(scenario, self._steps)) if on_time_min else 0
-        self._misses = MissLimit(jobs, on_time_min) if jobs else None
+        jobs = planned_deadlines(scenario, self._steps) if on_time_min else 0
+        self._misses = MissLimit(jobs, on_time_min, mesh.recorder) if jobs else None
 
     async def run_until(self, at: Instant, *, stops_at_arrival: bool = False) -> None:
         """Advance to the instant `at`, performing each scheduled action at its own time.
@@ -233,7 +233,7 @@ class ScenarioRunner:
         if isinstance(action, Send | Ping):
             sent = self.mesh.recorder.sent[PacketId(name)]
             self.bounds.watch(sent, parse_duration(action.lifetime))
-        if not isinstance(action, UNLOGGED_ACTIONS):
+        if not (isinstance(action, UNLOGGED_ACTIONS) or getattr(action, "table", "")):
             nodes = action.on if isinstance(action, Standing) else nodes
             nodes = action.source if isinstance(action, PublishSky) else nodes
             what = str(type(action).__struct_config__.tag)

@@ -403,13 +403,21 @@ class ServeModel(_ServerAction, frozen=True, kw_only=True, tag="serve-model"):
     gpu_memory_mb: GpuMemory | UnsetType = UNSET
     """The part of one GPU that each replica has instead, in mebibytes."""
     replicas_max: Annotated[int, Meta(ge=1, le=16)] | UnsetType = UNSET
-    """Maximum number of replicas to which each place scales under load; 4 by default."""
+    """Maximum number of replicas to which each place scales under load; 4 by default.
+
+    A number below `replicas` turns scaling off.
+    """
     server: bool | UnsetType = UNSET
     """Whether the model is a user's own HTTP server, which `infer` asks for `tokens`."""
     start_timeout: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
     """Time within which a server must become healthy; `10m` by default."""
     repeat: bool | UnsetType = UNSET
     """Whether a request is repeated if its server is lost before the first byte, as by default."""
+    concurrency_per_gpu: Concurrency | UnsetType = UNSET
+    """Number of requests that a server answers at once on each GPU, in place of `concurrency`.
+
+    Without `gpus`, each replica then takes as many GPUs as the node with the fewest has.
+    """
 
 
 class UpdateModel(ServeModel, frozen=True, kw_only=True, tag="update-model"):

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from sim.scenario.actions import ServeModel
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile
 from sim.scenario.overrides import Override, parse_override
@@ -56,6 +57,8 @@ def grid_of(document: ScenarioFile, texts: Sequence[str], seeds: Sequence[int]) 
     if not (scenario.epoch_within or scenario.members or scenario.bookings):
         document = document.with_scenario(replace(scenario, epoch_within=STARTS_WITHIN))
     varied = [_expanded(*parse_override(text), scenario) for text in texts]
+    if "replicas" in dict(varied):
+        document = document.with_scenario(_without_autoscaling(document.scenario))
     axes = tuple(_scenario_axis(key, values, scenario) for key, values in varied)
     paths = [path for path, _ in axes]
     for path in paths:
@@ -96,9 +99,11 @@ def _expanded(key: str, items: Sequence[str], scenario: Scenario) -> Axis:
 
 
 def _scenario_axis(key: str, values: tuple[str, ...], scenario: Scenario) -> Axis:
-    """Translate numbers of satellites, stations or GPUs into the key that determines them."""
-    if key == "gpus":
-        return "node.gpus", values
+    """Translate a short key, such as `satellites`, into the scenario key that it stands for."""
+    if key in ("gpus", "array_w"):
+        return f"node.{key}", values
+    if key == "replicas":
+        return f"timeline[{_model_index(scenario)}].replicas", values
     is_count = key == "satellites" or (key == "stations" and not values[0].startswith("["))
     if not is_count:
         return key, values
@@ -122,6 +127,25 @@ def _scenario_axis(key: str, values: tuple[str, ...], scenario: Scenario) -> Axi
             message = f"{count} satellites do not fill the constellation's {planes} planes evenly"
             raise ScenarioError(f"{message}: give multiples, or vary `constellation`", key)
     return "constellation", tuple(f"{orbit}{count}/{planes}{rest}" for count in counts)
+
+
+def _model_index(scenario: Scenario) -> int:
+    """Return the position in the timeline of the only action that serves or updates a model."""
+    found = [n for n, action in enumerate(scenario.timeline) if isinstance(action, ServeModel)]
+    if len(found) != 1:
+        message = f"the timeline serves or updates {len(found)} models, not one"
+        raise ScenarioError(f"{message}: vary a key such as timeline[0].replicas", "replicas")
+    return found[0]
+
+
+def _without_autoscaling(scenario: Scenario) -> Scenario:
+    """Keep a model at its `replicas`, unless it sets a `replicas_max` of its own."""
+    index = _model_index(scenario)
+    model = scenario.timeline[index]
+    assert isinstance(model, ServeModel)
+    timeline = list(scenario.timeline)
+    timeline[index] = replace(model, replicas_max=model.replicas_max or 1)
+    return replace(scenario, timeline=tuple(timeline))
 
 
 def _walker_of(scenario: Scenario) -> re.Match[str]:

@@ -22,7 +22,8 @@ WORKFLOW_METRICS = {metric for metric in METRICS if metric.startswith("workflow_
 """The metrics that need a workflow's file. `test_workflow_replay.py` works them out by hand."""
 
 TOKEN_METRICS = {"tokens_per_s", *(f"first_token_ms_{rank}" for rank in RANKS)}
-"""The metrics of a language model. `test_token_costs.py` works them out by hand."""
+TOKEN_METRICS |= {"fleet_tokens_per_s", "joules_per_token", "late.queue", "late.no_replica"}
+"""The metrics of a language model. `test_token_costs.py` and `test_late_requests.py` check them."""
 
 DEADLINE_METRICS = {"on_time", "jobs_undecided", *(f"late.{cause}" for cause in LateCause)}
 """The metrics of deadlines. `test_deadlines.py` and `test_late_causes.py` check them."""
