@@ -1,15 +1,17 @@
 """Records the data files that a run reads, so that a sweep repeats the run once they change.
 
-A script can open any file, so its inputs are observed with an audit hook instead of declared.
+A script can open any file, so its inputs are observed with an audit hook instead of declared. The
+hook cannot see into a subprocess, whose inputs are taken to be the files that its command names.
 """
 
+import glob
 import hashlib
 import os
 import re
 import sys
 import traceback
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any
@@ -22,6 +24,21 @@ _SYSTEM_FOLDERS = ("/dev", "/etc", "/proc", "/sys", "/usr/lib", "/usr/share")
 
 _NATIVE_FILE = re.compile(rb"""["']([^"'\n\0]+\.(?:parquet|feather|h5|hdf5|nc|db|sqlite3?))["']""")
 """Pattern for the quoted name of a file that a library may open without Python's knowledge."""
+
+_COMMAND_EVENTS = ("subprocess.Popen", "os.system", "os.posix_spawn")
+"""The audit events that start another program."""
+
+_WORD = re.compile(r"""[^\s"'`=,;:<>|&(){}]+""")
+"""Pattern for a word of a command or a script."""
+
+_QUOTED = re.compile(r"""["']([^"'\n]+)["']""")
+"""Pattern for a text in quotes, such as a path with spaces. It captures the text."""
+
+_SCRIPT_SUFFIXES = (".sh", ".bash", ".py", ".r", ".jl", ".js", ".pl", ".awk", ".sql", "")
+"""The suffixes, in lower case, of the files in which a subprocess may find the names of others."""
+
+_SCRIPT_BYTES_MAX = 100_000
+"""Size above which a file is not searched for the names of other files."""
 
 _DIGESTS_CACHED_MAX = 4_096
 """Number of files whose digests a process remembers, so that many runs hash each only once."""
@@ -59,14 +76,33 @@ class DataFiles:
         finally:
             _recordings.remove(self)
 
-    def add(self, path: Path, *, is_written: bool = False) -> None:
-        """Note the present content of a file or folder that the run is about to use."""
+    def add_command(self, words: Iterable[str], cwd: Path) -> None:
+        """Note the files that a command names, also by a pattern, by their folder or in scripts."""
+        names = {name for word in words for name in (word, *_names_in(word))}
+        pending = [cwd / name for name in names] + [cwd / "Makefile"] * ("make" in names)
+        pending += [Path(each, "*") for each in pending if each.is_dir()]
+        seen: set[Path] = set()
+        while pending:
+            pattern = str(pending.pop())
+            for path in {Path(each) for each in (pattern, *glob.glob(pattern))} - seen:  # noqa: PTH207
+                seen.add(path)
+                if path.is_file() and _is_users(path.resolve()):
+                    self.add(path, is_named=True)
+                    pending += [cwd / name for name in _names_in(_script_text(path))]
+
+    def add(self, path: Path, *, is_written: bool = False, is_named: bool = False) -> None:
+        """Note the present content of a file or folder that the run is about to use.
+
+        Args:
+            is_named: Whether a command names the file, in which case Python code counts too.
+        """
+        is_data = is_named or path.suffix not in (".py", ".pyc")
         path = Path(os.path.realpath(path))
         if path.is_relative_to(self._copy):
             path = self._original / path.relative_to(self._copy)
         if is_written:
             self._written.add(path)
-        elif path not in self._read and path.suffix not in (".py", ".pyc") and _is_users(path):
+        elif path not in self._read and is_data and _is_users(path):
             self._read[path] = ""  # Hashing the file opens it again.
             self._read[path] = _digest_of(path)
 
@@ -82,6 +118,21 @@ class DataFiles:
 def have_changed(digests: Mapping[str, str], folder: Path) -> bool:
     """Return whether any input of a saved run is different or gone, given the scenario's folder."""
     return any(_digest_of(folder.resolve() / name) != digest for name, digest in digests.items())
+
+
+def _names_in(text: str) -> set[str]:
+    """Return the words of a command or a script that may be paths or patterns of paths."""
+    words = {*_WORD.findall(text), *_QUOTED.findall(text)}
+    paths = (word for word in words if re.search(r"\w", word) and "\0" not in word)
+    return {re.sub(r"^~/", f"{Path.home()}/", word) for word in paths}
+
+
+def _script_text(path: Path) -> str:
+    """Return the text of a file that may be a script, and otherwise ""."""
+    with suppress(OSError, UnicodeError):
+        if path.suffix.lower() in _SCRIPT_SUFFIXES and path.stat().st_size <= _SCRIPT_BYTES_MAX:
+            return path.read_text(encoding="utf-8")
+    return ""
 
 
 def _digest_of(path: Path) -> str:
@@ -122,17 +173,23 @@ def _install_hook() -> None:
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
+    if _recordings and event in _COMMAND_EVENTS and _is_called_by_script():
+        command = arguments[0] if event == "os.system" else arguments[1]
+        words = [command] if isinstance(command, str | bytes) else command
+        cwd = Path(os.fsdecode(arguments[2] or ".") if event == "subprocess.Popen" else ".")
+        for recording in _recordings:
+            recording.add_command(map(os.fsdecode, words), cwd)
     if not _recordings or event not in ("open", "os.listdir", "os.scandir"):
         return
-    if isinstance(arguments[0], int) or (event != "open" and not _is_listed_by_script()):
+    if isinstance(arguments[0], int) or (event != "open" and not _is_called_by_script()):
         return
     is_written = event == "open" and arguments[2] & os.O_ACCMODE == os.O_WRONLY
     for recording in _recordings:
         recording.add(Path(os.fsdecode(arguments[0] or ".")), is_written=is_written)
 
 
-def _is_listed_by_script() -> bool:
-    """Return whether a user's code is listing a folder, and not an import or meshd itself."""
+def _is_called_by_script() -> bool:
+    """Return whether a user's code caused the audit event, and not an import or meshd itself."""
     for frame, _ in traceback.walk_stack(sys._getframe(2)):
         package = frame.f_globals.get("__name__", "").partition(".")[0]
         if package == "importlib" or package not in sys.stdlib_module_names:
