@@ -5,8 +5,10 @@
 
 import math
 import re
+from collections.abc import Callable
 from contextlib import suppress
 from fractions import Fraction
+from functools import partial
 from typing import Any
 
 from protocols.errors import InputError
@@ -46,9 +48,12 @@ TIME_UNITS = {name: length for length, names in _TIME_NAMES.items() for name in 
 _TERM = re.compile(rf"({_NUMBER})\s*([^\W\d_]+)\s*")
 """Pattern of one term of a duration, such as `30m`. It captures the number and the unit."""
 
+_CLOCK = re.compile(r"(?:(\d+)(?:-| days?,? ))?(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)")
+"""Pattern of a duration such as `00:05:30`, with days as Slurm, Python and pandas write them."""
+
 
 def parse_duration(text: str, ambiguous_unit_ns: Duration | None = None) -> Duration:
-    """Parse a duration such as `90s`, `1.5h`, `1h30m` or `30 days` into nanoseconds.
+    """Parse a duration such as `90s`, `1.5h`, `1h30m`, `30 days` or `00:05:30` into nanoseconds.
 
     Args:
         ambiguous_unit_ns: The length of an `M` that could mean minutes or months. By default such
@@ -106,6 +111,8 @@ def spell_duration(length_ns: Duration) -> str:
 def _terms(text: str) -> list[tuple[str, str]]:
     """Return the number and the unit of each term, or nothing if the text is not a duration."""
     word = text.strip()
+    if len(word) <= TEXT_LENGTH_MAX and (clock := _CLOCK.fullmatch(word)):
+        return list(zip(clock.groups("0"), ("d", "h", "min", "s"), strict=True))
     if len(word) > TEXT_LENGTH_MAX or _TERM.sub("", word):
         return []
     terms = _TERM.findall(word)
@@ -176,6 +183,17 @@ def parse_mebibytes(text: str) -> int:
     number, prefix, _, suffix = parts
     power = _POWERS[prefix.lower() if prefix or suffix else "m"]
     return math.ceil(Fraction(number) * (1 << 10 * power) / (1 << 20))
+
+
+def key_parser(key: object) -> Callable[[str], float] | None:
+    """Return the parser for a key such as `deadline_s`, or None if it takes no duration or size."""
+    parsers: dict[str, Callable[[str], float]] = {
+        "s": parse_seconds,
+        "mb": parse_mebibytes,
+        "bytes": partial(parse_bytes, least=0),
+    }
+    is_speed = re.search(r"(^|_)(per|deg|k?m)_s$", str(key))
+    return None if is_speed else parsers.get(str(key).rpartition("_")[2])
 
 
 def _size_parts(text: str) -> tuple[str, ...]:

@@ -73,6 +73,7 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile
 from sim.scenario.modes import mode_of
 from sim.scenario.overrides import Override, parse_override, with_overrides
+from sim.scenario.request_span import table_summaries
 from sim.scenario.schedule import unsent_warnings
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
 from sim.scenario.script_modules import hidden_module_warnings
@@ -325,6 +326,8 @@ def _open(
 
 def prepare_aloud(document: ScenarioFile) -> Topology:
     """Build a scenario's topology as `prepare` does, printing progress and warnings on stderr."""
+    for summary in table_summaries(document.scenario, document.folder):
+        print_status(summary)
     with working("predicting contacts"):
         topology = prepare(document)
     print_warnings((*topology.warnings, *unsent_warnings(document.scenario)))

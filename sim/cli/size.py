@@ -29,6 +29,7 @@ from sim.experiment import open_scenario
 from sim.report.atomic import replace_file, unwritable
 from sim.report.run_folder import RUNS, files_digest, files_of, folder_name
 from sim.scenario.overrides import with_overrides
+from sim.scenario.request_span import table_summaries
 from sim.scenario.unused_keys import unused_key_warnings
 from sim.sweep.folder import SweepPlan, as_json
 from sim.sweep.runner import parse_seeds
@@ -156,6 +157,8 @@ def _prepare(name: str, vary: list[str], on_time: str, seeds: str) -> tuple[Grid
     """Return the candidates, and the plan of the sweep that holds their runs."""
     with output_to_stderr():
         document = open_scenario(name)
+    for summary in table_summaries(document.scenario, document.folder):
+        print_status(summary)
     numbers = parse_seeds(seeds)
     grid = grid_of(document, vary, numbers)
     largest = grid.candidates[-1].trials[0].document.scenario
@@ -222,6 +225,8 @@ def _save(result: SizingResult, grid: Grid, folder: Path) -> SizingResult:
         document = grid.document
         write_scenario(document.with_scenario(with_overrides(document.scenario, changes)), path)
         result = replace(result, scenario=str(path))
+    chosen = grid.candidates[result.candidates.index(result.best)].trials[0].document
+    result = replace(result, tables=tuple(table_summaries(chosen.scenario, chosen.folder)))
     result = replace(result, picture=str(save_plot(sizing_plot(result), folder / "size.png")))
     replace_file(folder / "size.json", as_json(result))
     return result
@@ -234,12 +239,16 @@ def _show(result: SizingResult, json: bool) -> None:
         print_json(result)
     else:
         rows = [
-            (*each.texts, each.status.replace("-", " "), each.share_text, each.causes_text or "-")
+            (
+                *(*each.texts, each.status.replace("-", " "), f"{each.requests:,}"),
+                *(each.share_text, each.causes_text or "-"),
+            )
             for each in result.candidates
         ]
-        print_line(*table_lines((*best.values, "verdict", "on time", "late"), rows))
+        print_line(*table_lines((*best.values, "verdict", "requests", "on time", "late"), rows))
         if result.smallest is not None:
             print_line(f"smallest: {best.name}, with {best.share_text} on time at its worst start")
+        print_line(f"judged: {best.requests:,} requests", *result.tables)
     if result.scenario:
         print_status(f"scenario: {result.scenario}")
     print_status(f"picture: {result.picture}")

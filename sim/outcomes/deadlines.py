@@ -59,9 +59,8 @@ class Verdicts:
 
     @property
     def on_time_share(self) -> float:
-        """The share of the decided jobs that were on time, or NaN if none is decided."""
-        decided = self.counts.total() - self.counts[UNDECIDED]
-        return self.counts[ON_TIME] / decided if decided else nan
+        """The share of all jobs that were on time, or NaN if there is none."""
+        return self.counts[ON_TIME] / total if (total := self.counts.total()) else nan
 
     @property
     def late(self) -> dict[str, int]:
@@ -71,14 +70,14 @@ class Verdicts:
 
     @property
     def summary(self) -> str:
-        """The share and the causes in words, or "" if no job has missed its deadline."""
-        if not self.late:
+        """The share and the causes in words, or "" if every job was on time."""
+        total = self.counts.total()
+        if self.counts[ON_TIME] == total:
             return ""
-        undecided = self.counts[UNDECIDED]
-        decided = self.counts.total() - undecided
-        percent = floor(1_000 * self.counts[ON_TIME] / decided) / 10
-        causes = ", ".join(f"{count:,} {cause}" for cause, count in self.late.items())
-        text = f"{percent:g}% ({self.counts[ON_TIME]:,} of {decided:,}); late: {causes}"
-        if undecided:
-            text += f"; {undecided:,} left out, whose deadline is after the run's end"
+        percent = floor(1_000 * self.counts[ON_TIME] / total) / 10
+        text = f"{percent:g}% ({self.counts[ON_TIME]:,} of {total:,})"
+        if self.late:
+            text += f"; late: {', '.join(f'{n:,} {cause}' for cause, n in self.late.items())}"
+        if undecided := self.counts[UNDECIDED]:
+            text += f"; {undecided:,} undecided, whose deadline is after the run's end"
         return text

@@ -339,8 +339,9 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         "jobs that have not ended and whose deadlines lie beyond the end of the run",
         lambda f: f.verdicts.counts[UNDECIDED],
     ),
+    "on_time_of": ("number of jobs that `on_time` covers", lambda f: f.verdicts.counts.total()),
     "on_time": (
-        "share of the jobs that completed by their deadlines, without the undecided ones, 0 to 1",
+        "share of all jobs that completed by their deadlines, 0 to 1; an undecided job has not",
         lambda f: f.verdicts.on_time_share,
     ),
     **{f"late.{cause}": _late(cause) for cause in (*MEANINGS, *REQUEST_MEANINGS)},

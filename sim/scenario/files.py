@@ -9,6 +9,7 @@ import ast
 import math
 import traceback
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,7 @@ from meshd.base.intake.documents import (
     key_lines,
     parse_toml,
 )
-from meshd.base.intake.key_faults import fields_of, shape_faults, with_rates_as_numbers
+from meshd.base.intake.key_faults import fields_of, shape_faults, with_units_as_numbers
 from meshd.base.intake.places import is_station_file
 from meshd.base.mesh_tables import Hardware
 from meshd.base.names import did_you_mean
@@ -69,6 +70,7 @@ from sim.scenario.lineage import reuse_mistakes
 from sim.scenario.node_selection import link_ends
 from sim.scenario.own_functions import check_names, with_sources
 from sim.scenario.regions import with_outlines
+from sim.scenario.request_span import covering_duration_s, decides_duration
 from sim.scenario.schema import Liveness, NodeRules, Scenario, Truth
 from sim.scenario.script_actions import CALLER
 from sim.scenario.size_limits import check_job_size, with_size_advice
@@ -80,6 +82,9 @@ EXPERIMENTS = Path(__file__).parents[1] / "experiments"
 
 SCENARIO_BYTES_MAX = 1_000_000
 """Maximum size of a scenario's TOML file, in bytes."""
+
+DURATION_S_MIN = 60
+"""Least length of a run whose requests decide its duration, which is the usual default."""
 
 SPAN_DAYS_MAX = 36_500
 """Maximum number of days in a retention, a certificate's lifetime or the error of a `reboot`."""
@@ -119,6 +124,12 @@ class ScenarioFile:
             scenario = with_outlines(with_craft(scenario, self.folder), self.folder)
         except ScenarioError as error:
             raise self.with_location(error) from None
+        if scenario.duration == scenario.fitted_duration:
+            needed_s = covering_duration_s(scenario, self.folder)
+            fitted = _with_fitted_duration(scenario, max(needed_s, DURATION_S_MIN))
+            is_default = scenario.sample_every == default_sample_every(scenario)
+            every = default_sample_every(fitted) if is_default else scenario.sample_every
+            scenario = msgspec.structs.replace(fitted, sample_every=every)
         changed = replace(self, scenario=msgspec.structs.replace(scenario, stations=stations))
         check_scenario(changed.scenario)
         return changed
@@ -215,10 +226,23 @@ def scenario_from_mapping(data: dict[str, Any]) -> Scenario:
         ScenarioError: If the mapping is not a valid scenario.
     """
     scenario: Scenario = _convert(with_plain_tables(data), Scenario)
+    is_default = "duration" not in data or scenario.duration == scenario.fitted_duration
+    if is_default and decides_duration(scenario):
+        with suppress(MeshError):  # The checks report invalid times. Tables are read on opening.
+            scenario = _with_fitted_duration(scenario, scenario.duration_ns // SECOND)
     check_scenario(scenario)
     if "sample_every" in data:
         return scenario
     return msgspec.structs.replace(scenario, sample_every=default_sample_every(scenario))
+
+
+def _with_fitted_duration(scenario: Scenario, least_s: int) -> Scenario:
+    """Return the scenario with a duration of at least `least_s` that covers all its times."""
+    times_ns = [parse_duration(text) for _, text in _instants(scenario)]
+    if liveness := scenario.liveness:
+        times_ns.append(parse_duration(liveness.at) + parse_duration(liveness.within))
+    text = f"{max(least_s, math.ceil(max(times_ns, default=0) / SECOND))}s"
+    return msgspec.structs.replace(scenario, duration=text, fitted_duration=text)
 
 
 def default_sample_every(scenario: Scenario) -> str:
@@ -593,7 +617,7 @@ def _parse(parse: Callable[[str], Any], text: str, where: str) -> Any:
 
 def _convert(data: dict[str, Any], kind: Any) -> Any:
     """Convert data to the type `kind`, or raise a `ScenarioError` with every key that is wrong."""
-    data = with_rates_as_numbers(data, kind)
+    data = with_units_as_numbers(data, kind)
     if faults := shape_faults(data, kind):
         raise ScenarioError.from_faults([with_size_advice(fault) for fault in faults])
     return msgspec.convert(data, kind)
@@ -635,6 +659,8 @@ def to_toml(scenario: Scenario) -> str:
     data = _written(scenario) | {"sample_every": scenario.sample_every}
     if scenario.sample_every == default_sample_every(scenario):
         del data["sample_every"]
+    if decides_duration(scenario):
+        data["duration"] = scenario.duration  # Without it, even 60s would follow the requests.
     for job in data.get("jobs", ()):
         del job["do"]  # [[jobs]] are always `submit`
     question = " ".join(scenario.question.split())

@@ -1,16 +1,28 @@
 """Finds the columns of a table that give the keys of a job, and reads their cells."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from meshd.base.intake.coordinates import CoordinateColumns, find_coordinates
+from meshd.base.intake.key_faults import fields_of
 from meshd.base.intake.no_readings import is_missing
 from meshd.base.intake.tables import TableRow, column_names
 from meshd.base.names import did_you_mean
-from meshd.base.units import is_duration, parse_seconds
-from sim.scenario.actions import Infer, TableAction
-from sim.scenario.cells import Units, parse_id, parse_number, parse_quantity, time_units
+from meshd.base.units import is_duration, key_parser, parse_bytes, parse_seconds
+from protocols.errors import InputError
+from protocols.types import SECOND
+from sim.scenario.actions import Infer, Submit, TableAction
+from sim.scenario.cells import (
+    Units,
+    parse_id,
+    parse_instant,
+    parse_number,
+    parse_quantity,
+    time_units,
+)
 
 IN_S = time_units("s", ("d", "h", "min", "s", "ms", "us", "ns"), without="")
 """Units of time, with their sizes in seconds."""
@@ -54,6 +66,9 @@ _FLAGS = ("gather", "sunlit", "speculate")
 
 _TEXTS = ("from", "to", "place", "name", "id", "user", "verify", "on", "operator")
 """The keys whose values are names. `place` is no key of a job, and selects `from`."""
+
+_ATTRIBUTES = (*_COUNTS, *_FLAGS, "name", "id", "user", "verify", "operator")
+"""The keys whose names other systems use for values of their own."""
 
 COLUMN_KEYS = (*_QUANTITIES, *_COUNTS, *_FLAGS, *_TEXTS)
 """The keys that a column of a table can give."""
@@ -108,35 +123,72 @@ def keys_of_heading(name: str, keys: Sequence[str]) -> Iterator[str]:
     """Yield the keys for which a normalised heading stands, such as `input_bytes` for INPUT_MB."""
     stem, _, last = name.rpartition("_")
     for key in keys:
-        pattern = _OTHER_NAMES.get(key, key.partition("_")[0].upper())
+        pattern = _OTHER_NAMES.get(key, key.upper().rpartition("_")[0] or key.upper())
         has_unit = key in _QUANTITIES and _QUANTITIES[key][0].has(last)
         if re.fullmatch(pattern, stem if has_unit and stem else name):
             yield key
 
 
-def find_sources(row: TableRow, given: Mapping[str, str], keys: Sequence[str]) -> dict[str, Source]:
-    """Return the source of each key that the table of a row gives.
+def find_sources(
+    rows: Sequence[TableRow],
+    given: Mapping[str, str],
+    keys: Sequence[str],
+    warn: Callable[[str], None],
+) -> dict[str, Source]:
+    """Return the source of each key that a table gives.
 
     Args:
-        given: The entry's `columns`, which take precedence over the headings.
+        given: The entry's `columns`, which take precedence over the headings. A key with "" has no
+            source.
         keys: The keys that a heading can stand for.
+        warn: Is told of each column that has the heading of a key, but not its values.
 
     Raises:
         ValueError: If a given column is absent, or two columns give the same key.
     """
-    chosen = {key: _source(key, text, row) for key, text in given.items()}
+    row = rows[0]
+    chosen = {key: _source(key, text, row) for key, text in given.items() if text}
     taken = {source.column for source in chosen.values()}
     found: dict[str, Source] = {}
     for name, heading in row.headings.items():
         bare = column_names([re.sub(r"[(\[].*", "", heading)])[0]
         for key in keys_of_heading(bare, keys):
-            if key in chosen or name in taken:
+            if key in given or name in taken:
+                continue
+            if reason := _mismatch(key, name, rows, is_foreign=bool(given)):
+                warn(f"the column {heading!r} is not taken for `{key}`, because {reason}")
                 continue
             if key in found:
                 both = f"{row.headings[found[key].column]!r} and {heading!r}"
                 raise ValueError(f"the columns {both} each give `{key}`: choose one in `columns`")
             found[key] = Source(name)
     return found | chosen
+
+
+def _mismatch(key: str, column: str, rows: Sequence[TableRow], *, is_foreign: bool) -> str:
+    """Say why a column that nobody has asked for cannot give a key, or return "" if it is to.
+
+    A heading without a unit, such as `Model`, may mean something else, and does if no cell fits.
+    A table that needs `columns` was not written for meshsim, so its `id` or `priority` may follow
+    other rules. Any other column is meant as its key, and a wrong cell in it is an error.
+    """
+    is_vague = key in _QUANTITIES and column == key.upper().rpartition("_")[0]
+    if not (is_vague or (is_foreign and key in _ATTRIBUTES)):
+        return ""
+    filled = [row for row in rows if not is_missing(row.cells.get(column, ""))]
+    distinct = {row.cells[column]: row for row in filled}
+    if key == "id" and len(distinct) < len(filled):
+        return "its values are repeated"
+    reason = ""
+    for cell, row in distinct.items():
+        try:
+            msgspec.convert(value_of(key, Source(column), row), fields_of(Submit)[key].type)
+        except ValueError, InputError, msgspec.ValidationError:
+            reason = reason or f"it has {cell[:40]!r} in line {row.line}"
+        else:
+            if is_vague:
+                return ""
+    return reason
 
 
 def coordinate_columns(row: TableRow, given: Mapping[str, Source]) -> tuple[CoordinateColumns, ...]:
@@ -191,8 +243,7 @@ def value_of(key: str, source: Source, row: TableRow) -> str | float | bool | No
         return None if seconds is None else f"{seconds:f}s"
     if source.terms:
         total = sum(
-            weight * (parse_number(row.cells[column], row.headings[column]) if column else 1)
-            for weight, column in source.terms
+            weight * (_term(key, row, column) if column else 1) for weight, column in source.terms
         )
         return total if key == "at" or key.endswith("_s") else round(total)
     cell = row.cells[source.column]
@@ -211,6 +262,18 @@ def value_of(key: str, source: Source, row: TableRow) -> str | float | bool | No
     return _quantity(key, row, source.column)
 
 
+def _term(key: str, row: TableRow, column: str) -> float:
+    """Parse a cell of a sum. A duration or a date counts in seconds, and a size in bytes."""
+    cell = row.cells[column]
+    if key.endswith("_s") and re.match(r"\d{4}-\d\d-\d\d", cell):
+        return parse_instant(cell) / SECOND
+    if is_duration(cell):
+        return parse_seconds(cell)
+    if re.search(r"\d ?[kKMGT]i?B?$", cell):
+        return parse_bytes(cell, least=0)
+    return parse_number(cell, row.headings[column])
+
+
 def _quantity(key: str, row: TableRow, column: str) -> float:
     units, default = _QUANTITIES[key]
     cell = row.cells[column]
@@ -219,6 +282,8 @@ def _quantity(key: str, row: TableRow, column: str) -> float:
     if bits := re.search(r"(?<![A-Za-z])[KMGT]b\b", f"{row.headings[column]} {cell}"):
         advice = f"write {bits[0].upper()} for bytes"
         raise ValueError(f"{bits[0]} in {row.headings[column]} may mean bits or bytes: {advice}")
+    if re.search(r"\d ?[kKMGT]i?$", cell) and (parse := key_parser(key)):
+        return parse(cell)
     return round(parse_quantity(row, column, units, default))
 
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from meshd.base.escaping import csv_lines
 from meshd.base.names import did_you_mean
+from meshd.base.units import is_duration
 from sim.scenario.actions import Infer, Submit, TableAction
 from sim.scenario.errors import ScenarioError
 from sim.scenario.job_columns import AXES, column_keys
@@ -56,12 +57,14 @@ def with_table_defaults(entry: dict[str, Any]) -> dict[str, Any]:
 
 def table_mistakes(job: TableAction) -> Iterator[tuple[str, object, str]]:
     """Yield each rule about `table` as its key, whether the job breaks it, and a message."""
-    for key in ("columns", "load"):
+    for key in ("columns", "load", "part"):
         yield key, getattr(job, key) and not job.table, "it needs a file in `table`"
     plain = Infer(source="") if isinstance(job, Infer) else Submit(source="", sink="")
     for key in _NOT_WITH_TABLE.split():
         is_given = getattr(job, key, None) != getattr(plain, key, None)
         yield key, job.table and is_given, f"it cannot apply to a `table`: remove `{key}`"
+    advice = 'give two durations, such as ["10m", "20m"]'
+    yield "part", not all(map(is_duration, job.part or ())), advice
     given = job.columns or {}
     known = (*column_keys(job), *AXES)
     for key in given:
@@ -69,7 +72,7 @@ def table_mistakes(job: TableAction) -> Iterator[tuple[str, object, str]]:
         yield f"columns.{key}", key not in known, message
     yield (
         "columns",
-        len(AXES.keys() & given.keys()) == 1,
+        len({(key in given, not given.get(key)) for key in AXES}) > 1,
         "it needs both `lat` and `lon`, or neither",
     )
 

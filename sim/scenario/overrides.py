@@ -59,6 +59,8 @@ def with_overrides(scenario: Scenario, changes: Sequence[Override]) -> Scenario:
     mapping = {key: value for key, value in mapping.items() if value is not None}
     for path, text in changes:
         _set(mapping, path, _value(text))
+    if "duration" in dict(changes):
+        mapping.pop("fitted_duration", None)
     is_default = scenario.sample_every == default_sample_every(scenario)
     if is_default and "sample_every" not in dict(changes):
         del mapping["sample_every"]  # it follows the new duration

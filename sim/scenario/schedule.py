@@ -406,7 +406,7 @@ def _table_jobs(
         last_s = (at + jobs[-1].after_ns - scenario.start) / SECOND
         warn(
             f"{name}: only {len(steps):,} of {len(jobs):,} jobs are submitted before the end, "
-            f"{scenario.duration}; the last is at {last_s:,.0f} s, so raise duration"
+            f"{scenario.duration}; the last is at {last_s:,.0f} s, so raise or remove duration"
         )
     return steps
 

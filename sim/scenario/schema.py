@@ -459,7 +459,10 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     expectation: str = ""
     """The expected answer in words. Only `expect` is checked."""
     duration: str = "60s"
-    """The length of the run in simulated time."""
+    """The length of the run in simulated time.
+
+    With a `table`, or an `infer` with a time limit, the default reaches the last deadline.
+    """
     constellation: str = ""
     """A preset, such as `iridium`, or a constellation code."""
     catalog: str = ""
@@ -540,6 +543,11 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The slots, memory, GPUs, speed and storage of the nodes that differ from the others."""
     laser_failures: LaserFailures | UnsetType = UNSET
     """Random failures of the links between satellites, by their share or by their mean times."""
+    fitted_duration: str | UnsetType = UNSET
+    """The default of `duration` that the requests need, filled in on opening the scenario.
+
+    As long as `duration` equals it, both follow the requests.
+    """
 
     @property
     def true_catalog(self) -> str:

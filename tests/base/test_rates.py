@@ -6,7 +6,7 @@ import re
 import msgspec
 import pytest
 
-from meshd.base.intake.key_faults import with_rates_as_numbers
+from meshd.base.intake.key_faults import with_units_as_numbers
 from meshd.base.units import format_rate, parse_rate
 from meshd.cli.route import _print_transfer
 from meshd.host.config import Config, load_config
@@ -61,7 +61,7 @@ def documents(kind):
 
 def test_every_rate_key_of_a_document_takes_a_unit():
     found = [
-        (with_rates_as_numbers(written, kind), expected)
+        (with_units_as_numbers(written, kind), expected)
         for kind in (Scenario, AccessProfile, SpacecraftTable)
         for written, expected in documents(msgspec.inspect.type_info(kind))
     ]
@@ -95,7 +95,7 @@ def test_a_scenario_and_its_overrides_take_units():
 
 def test_the_parameters_of_a_script_stay_as_written():
     data = {"parameters": {"rate_bps": "2Mb/s"}}
-    assert with_rates_as_numbers(data, Scenario) == data
+    assert with_units_as_numbers(data, Scenario) == data
 
 
 def test_a_lab_takes_bits_and_refuses_bytes(tmp_path):

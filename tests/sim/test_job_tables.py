@@ -13,7 +13,9 @@ from sim.experiment import open_scenario
 from sim.report.run_folder import files_of
 from sim.scenario.actions import Submit
 from sim.scenario.errors import ScenarioError
-from sim.scenario.files import parse_scenario, scenario_from_mapping, to_toml
+from sim.scenario.files import ScenarioFile, parse_scenario, scenario_from_mapping, to_toml
+from sim.scenario.overrides import with_overrides
+from sim.scenario.request_span import covered_requests, table_summaries
 from sim.scenario.schedule import schedule_of
 from sim.scenario.topology import build_topology
 
@@ -56,6 +58,8 @@ def test_headings_are_keys_and_the_entry_gives_the_defaults() -> None:
         "Requests of May\nArrival (min);Estimate (ms);Input (MB)\n1,5;1500;2",
         "time,estimate_ms,input_kb\n1m30s,1500,2000",
         "at\testimate\tinput\n90 s\t1500 ms\t2 MB",
+        "at,estimate,input\n00:01:30,0 days 00:00:01.5,1953.125K",
+        '\n{"at": 90, "estimate_ms": 1500, "input_bytes": "2MB"}\n',
         "at,estimate,estimate_unit,input_bytes\n90,1500,ms,2e6",
     ],
 )
@@ -163,6 +167,14 @@ def test_requests_after_the_end_are_counted() -> None:
         ("at,estimate (years)\n1,2", {}, "line 2: the unit of the column"),
         ("at,time\n1,2", {}, "'at' and 'time' each give `at`"),
         ("start,estimate_s\n1,2", {}, "no column gives the time of a request"),
+        ("at,estimate\n1,2\n2,soon", {}, "line 3: estimate is 'soon'"),
+        ("at,Model\n1,big", {"columns": {"model_bytes": "Model"}}, "line 2: Model is 'big'"),
+        ('{"at": 1}\n\n{"at": "x"}', {}, "line 3: at is 'x'"),
+        ('{"at": 1}\n{"at": 2', {}, "line 2: not JSON Lines"),
+        ('[{"at": 1}]', {}, "one JSON document: save it as CSV"),
+        ("at\n1\n", {"part": ["1h", "2h"]}, "no request lies in the `part` from 1h to 2h"),
+        ("at\n1\n", {"part": ["1", "2"]}, "give two durations"),
+        ("at\n1\n", {"input_bytes": "2Mb"}, "b may mean bits or bytes"),
         ("at,estimate_s\n", {}, "a header but no rows"),
         ("at,n\n1,2", {"from": ""}, "line 2: the request has no origin"),
         ("at,n\n1,", {"columns": {"estimate_s": "2 * n"}}, "line 2: n is ''"),
@@ -220,3 +232,97 @@ def test_the_table_is_among_the_files_that_runs_and_sweeps_keep(tmp_path: Path) 
     (tmp_path / "t.csv").write_text("at\n1\n")
     (tmp_path / "s.toml").write_text('members = ["g"]\njobs = [{ table = "t.csv", from = "g" }]')
     assert files_of(open_scenario(str(tmp_path / "s.toml"))) == {"t.csv": b"at\n1\n"}
+
+
+# --- traces as they are published ---------------------------------------------------------------
+
+
+def test_rows_that_never_ran_are_left_out_and_counted() -> None:
+    replay = Replay("at,estimate_s\n1,0.0\n2,3\n,-1\n4,00:00:00")
+    assert replay.times == [2]
+    assert "never ran, left out: 3 (first at line 2: `estimate_s` is 0)" in replay.warnings[0]
+
+
+def test_a_run_time_may_be_the_difference_of_two_dates() -> None:
+    table = "time,begin,end\n0,2024-05-01 12:00:00,2024-05-01 12:05:30\n1,2024-05-01 12:00:00,"
+    assert Replay(table, columns={"estimate_s": "end - begin"}).values("estimate_s") == [330]
+
+
+def test_columns_that_nobody_asked_for_refuse_nothing() -> None:
+    table = "start,Model,id,priority,user,to,city\n1,chat,a,450,ann,x,Oz\n2,code,a,3,bo,y,Oz"
+    replay = Replay(table, columns={"at": "start", "to": "", "place": ""})
+    assert (replay.values("id"), replay.values("user")) == (["", ""], ["ann", "bo"])
+    assert replay.warnings[:3] == [
+        "t.csv: the column 'Model' is not taken for `model_bytes`, because it has 'chat' in line 2",
+        "t.csv: the column 'id' is not taken for `id`, because its values are repeated",
+        "t.csv: the column 'priority' is not taken for `priority`, because it has '450' in line 2",
+    ]
+
+
+def test_json_lines_may_have_lists_and_differ_in_their_keys() -> None:
+    table = '{"timestamp": 500, "hash_ids": [1, 2]}\n{"gpu_memory_mb": 4096, "timestamp": 1500}'
+    replay = Replay(table, columns={"at": "0.001 * timestamp"})
+    assert replay.times == [0.5, 1.5]
+    assert replay.jobs[1].gpu_memory_mb == 4_096
+
+
+def test_the_keys_of_a_scenario_take_durations_and_sizes() -> None:
+    (job,) = Replay("at\n1\n", input_bytes="2MB", memory_mb="1G", deadline_s="00:05:30").jobs
+    assert (job.input_bytes, job.memory_mb, job.deadline_s) == (2_000_000, 1_024, 330)
+
+
+def test_another_format_is_named(tmp_path: Path) -> None:
+    (tmp_path / "t").write_bytes(b"PAR1\x15\x04\x00")
+    scenario = scenario_from_mapping(PAIR | {"jobs": [{"table": "t", "from": "g"}]})
+    with pytest.raises(ScenarioError, match="is a Parquet file; save it as CSV"):
+        covered_requests(scenario, tmp_path)
+
+
+# --- the length of a run ------------------------------------------------------------------------
+
+
+def opened(text: str) -> ScenarioFile:
+    files = 'members = ["g"]\ninline_files = [["t", "at,tokens\\n0,5\\n4000,0\\n7200,5"]]\n'
+    scenario = parse_scenario(files + text)
+    return ScenarioFile(Path("s.toml"), text, scenario).with_scenario(scenario)
+
+
+JOBS = 'jobs = [{ table = "t", from = "g", at = "100s", deadline_s = 20 }]'
+INFER = 'timeline = [{ do = "infer", from = "g", last_token_within = "9s", %s }]'
+
+
+@pytest.mark.parametrize(
+    ("text", "duration", "requests"),
+    [
+        (JOBS, "7325s", 3),
+        (JOBS.replace("20", '20, part = ["1h", "2h"]'), "525s", 1),
+        (JOBS + '\ntimeline = [{ at = "3h", do = "kill", nodes = "g" }]', "10800s", 3),
+        (INFER % 'table = "t"', "7214s", 2),
+        (INFER % "tokens = 1, count = 101, rate_hz = 1", "114s", 101),
+    ],
+)
+def test_without_a_duration_a_run_reaches_the_last_deadline(text, duration, requests) -> None:
+    scenario = opened(text).scenario
+    assert (scenario.duration, covered_requests(scenario, Path())) == (duration, requests)
+    assert parse_scenario(to_toml(scenario)) == scenario
+
+
+def test_the_default_duration_follows_overrides_and_a_given_one_stays() -> None:
+    document = opened(JOBS)
+    for change, duration, sample_every in (
+        (("jobs[0].deadline_s", "1d"), "93705s", "2m"),
+        (("jobs[0].part", '["0s", "1m"]'), "125s", "1s"),
+        (("duration", "5m"), "5m", "1s"),
+    ):
+        changed = document.with_scenario(with_overrides(document.scenario, [change])).scenario
+        assert (changed.duration, changed.sample_every) == (duration, sample_every)
+    given = opened('duration = "60s"\n' + JOBS.replace("100s", "1s"))
+    assert given.with_scenario(parse_scenario(to_toml(given.scenario))).scenario.duration == "60s"
+
+
+def test_the_summary_has_the_span_the_rate_and_the_part() -> None:
+    scenario = opened(JOBS.replace("20", '20, part = ["1h", "3h"]')).scenario
+    assert table_summaries(scenario, Path()) == [
+        "t: 2 requests in 0:53:20, or 0.000625 a second; "
+        "only the part from 1h to 3h, with 2 of 3 rows"
+    ]

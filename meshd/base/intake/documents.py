@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from meshd.base.escaping import for_comment
-from meshd.base.intake.key_faults import dotted, shape_faults, with_rates_as_numbers
+from meshd.base.intake.key_faults import dotted, shape_faults, with_units_as_numbers
 from protocols.faults import KeyFault, KeyPath
 
 FAULTS_MAX = 50
@@ -68,7 +68,7 @@ class ParsedDocument:
         Raises:
             DocumentError: If any key is unknown, is missing or has an invalid value.
         """
-        data = with_rates_as_numbers(self.data, kind)
+        data = with_units_as_numbers(self.data, kind)
         self.check(shape_faults(data, kind))
         return msgspec.convert(data, kind)
 

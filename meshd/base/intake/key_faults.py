@@ -1,12 +1,13 @@
 """Finds every key of a document that is unknown, is missing or has a value of the wrong type.
 
 msgspec decides what is valid, but stops at the first error. `shape_faults` therefore descends into
-each value that msgspec refuses, and asks again about its parts. `with_rates_as_numbers` comes
-first, and follows the same types to the keys that take a data rate.
+each value that msgspec refuses, and asks again about its parts. `with_units_as_numbers` comes
+first, and follows the same types to the keys that take a rate, a size or a duration.
 """
 
 import re
 from collections.abc import Container, Iterator
+from contextlib import suppress
 from functools import cache
 from types import UnionType
 from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, Union, get_args, get_origin
@@ -14,7 +15,8 @@ from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, Union, get_ar
 import msgspec
 
 from meshd.base.names import LISTED_MAX, did_you_mean, nearest
-from meshd.base.units import rate_as_number, rate_key_unit
+from meshd.base.units import key_parser, rate_as_number, rate_key_unit
+from protocols.errors import InputError
 from protocols.faults import KeyFault, KeyPath, keyed, parts_of
 
 _Record: TypeAlias = type[msgspec.Struct]
@@ -43,22 +45,33 @@ def shape_faults(data: Any, kind: Any, *, strict: bool = True) -> list[KeyFault]
     return _faults(data, kind, (), (), strict)
 
 
-def with_rates_as_numbers(data: Any, kind: Any) -> Any:
-    """Return data for the type `kind`, with each rate such as "2Mb/s" in the unit of its key.
+def with_units_as_numbers(data: Any, kind: Any) -> Any:
+    """Return data for the type `kind`, with each "2Mb/s", "2MB" or "5m" in the unit of its key.
 
     Only the fields of records are converted, so a table with the user's own keys stays as it is.
     """
     if isinstance(data, list | tuple) and _item_records(kind, tuple):
-        return [with_rates_as_numbers(item, inner) for _, item, inner in _items(data, kind)]
+        return [with_units_as_numbers(item, inner) for _, item, inner in _items(data, kind)]
     for record in _records(kind) if isinstance(data, dict) else ():
         config = record.__struct_config__
         if data.get(config.tag_field, config.tag) == config.tag:
             return data | {
-                key: with_rates_as_numbers(rate_as_number(data[key], rate_key_unit(key)), each.type)
+                key: with_units_as_numbers(_as_number(data[key], key, each.type), each.type)
                 for key, each in fields_of(record).items()
                 if key in data
             }
     return data
+
+
+def _as_number(value: Any, key: str, kind: Any) -> Any:
+    """Parse a text with a unit if its key takes a number. Validation reports any other text."""
+    parse = key_parser(key)
+    if parse and isinstance(value, str) and not value.replace(".", "").isdigit():
+        with suppress(InputError):
+            number = parse(value)
+            if str not in _members(kind):
+                return int(number) if number.is_integer() else number
+    return rate_as_number(value, rate_key_unit(key))
 
 
 class _Table(NamedTuple):
@@ -164,7 +177,13 @@ def _value_fault(value: Any, kind: Any, place: KeyPath, refusal: Exception) -> K
     elif str in members and re.search("got `(int|float|date|time)", reason):
         reason += "; put the value in quotes"
     elif isinstance(value, str) and any(each in members for each in (int, float, bool)):
-        reason += "; remove the quotes" * bool(re.fullmatch(r"[-+]?[\d._]+|true|false", value))
+        if re.fullmatch(r"[-+]?[\d._]+|true|false", value):
+            reason += "; remove the quotes"
+        elif place and (parse := key_parser(place[-1])):
+            try:
+                parse(value)
+            except InputError as unreadable:
+                reason = unreadable.message
     return _fault(place, reason)
 
 

@@ -141,7 +141,7 @@ def _rows(
                 continue
             if len(cells) >= width and not any(cells[len(header) :]):
                 yield TableRow(
-                    begin, _by_column(header, cells), "", headings, header, cells, remarks
+                    begin, by_column(header, cells), "", headings, header, cells, remarks
                 )
             elif line > begin + 1:
                 raise InputError("bad-csv", f"line {begin}: not CSV: a quote is not closed")
@@ -161,7 +161,7 @@ def column_names(cells: list[str]) -> list[str]:
     return [fold(cell).upper().replace("-", "_") for cell in cells]
 
 
-def _by_column(header: list[str], cells: list[str]) -> dict[str, str]:
+def by_column(header: list[str], cells: list[str]) -> dict[str, str]:
     """Key the cells of a row by column.
 
     Different cells under a repeated heading are joined by "and". A reader that needs the column

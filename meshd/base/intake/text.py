@@ -24,6 +24,15 @@ _OTHER_FILES = {
     b"7z\xbc\xaf": "packed with 7-Zip; unpack it",
     b"\xd0\xcf\x11\xe0": "an Office document; save it as CSV or plain text",
     b"{\\rtf": "rich text; save it as plain text",
+    b"(\xb5/\xfd": "packed with Zstandard; unpack it",
+    b"PAR1\x15": "a Parquet file; save it as CSV",
+    b"ARROW1\0": "an Arrow or Feather file; save it as CSV",
+    b"\xff\xff\xff\xff": "an Arrow stream, or other binary data; save it as CSV",
+    b"Obj\x01": "an Avro file; save it as CSV",
+    b"\x89HDF": "an HDF5 file; save it as CSV",
+    b"\x93NUMPY": "a NumPy file; save it as CSV",
+    b"SQLite format 3": "an SQLite database; save the table as CSV",
+    **dict.fromkeys((b"\x80\x04", b"\x80\x05"), "a Python pickle; save it as CSV"),
     b"%PDF": "a PDF document, not plain text",
 }
 """The magic bytes of unsupported file types, each with the advice for the error message."""

@@ -109,9 +109,10 @@ def _instant(key: str, text: str, now: Instant) -> Instant:
     try:
         if word == "now":
             return now
-        at = now - parse_duration(word) if is_duration(word) else parse_time(word, now)
+        is_ago = is_duration(word) and ":" not in word  # Here 12:00:00 would be a time of day.
+        at = now - parse_duration(word) if is_ago else parse_time(word, now)
     except (InputError, ValueError) as error:
-        if isinstance(error, InputError) and is_duration(word.lstrip("+-")):
+        if isinstance(error, InputError) and is_duration(word.lstrip("+-")) and ":" not in word:
             raise InputError("bad-time", f"{key}: {error.message}") from None
         forms = "write a duration such as 24h or 30d, a date, or a time as 2026-06-28T12:00:00Z"
         raise InputError("bad-time", f"{key}: {text!r} is not a time; {forms}") from None

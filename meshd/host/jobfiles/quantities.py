@@ -4,24 +4,16 @@ The end of a key names its unit. Nodes receive only the numbers, so every releas
 """
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import msgspec
 
 from meshd.base.intake.key_faults import dotted, fields_of
-from meshd.base.units import parse_bytes, parse_mebibytes, parse_seconds
+from meshd.base.units import key_parser
 from meshd.host.jobfiles.schema import Job, Stage
 from protocols.errors import InputError
 from protocols.faults import KeyFault, KeyPath
 from protocols.jobspec import Limits
-
-_PARSERS: dict[str, Callable[[str], float]] = {
-    "s": parse_seconds,
-    "mb": parse_mebibytes,
-    "bytes": partial(parse_bytes, least=0),
-}
-"""The parser of a key's text, by the last word of the key."""
 
 
 def with_plain_numbers(data: Any) -> tuple[Any, list[KeyFault]]:
@@ -40,7 +32,7 @@ def _table(data: Any, record: type[msgspec.Struct], place: KeyPath, faults: list
     for key in filter(fields_of(record).__contains__, data):
         value = data[key]
         here = (*place, key)
-        parse = _PARSERS.get(key.rpartition("_")[2])
+        parse = key_parser(key)
         if key == "limits":
             table[key] = _table(value, Limits, here, faults)
         elif key == "stages" and isinstance(value, dict):

@@ -4,7 +4,7 @@ import re
 
 from meshd.base.intake.dates import LOCAL_DATE, unix_instant
 from meshd.base.intake.zones import rules_of, utc_offset
-from meshd.base.units import parse_duration
+from meshd.base.units import is_duration, parse_duration
 from meshd.orbits.sky.timescale import parse_time
 from protocols.errors import InputError
 from protocols.types import SECOND, Duration, Instant
@@ -65,16 +65,14 @@ def booking_length(text: str, unit: str) -> Duration:
         InputError: "bad-time" if the duration or its unit is not clear.
     """
     spelled = text
-    if clock := re.fullmatch(r"(?:0 days )?(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)", text):
-        spelled = "{}h{}m{}s".format(*clock.groups())
-    elif text.startswith("PT"):
+    if text.startswith("PT"):
         spelled = text.removeprefix("PT").lower()
     elif unit in ("s", "ms") and re.fullmatch(r"[1-9]\d?[.,]\d{3}", text):
         problem = f"the separator in the duration {text} may mark decimals or thousands"
         raise InputError("bad-time", f"{problem}; write a whole number without one")
     elif unit and re.fullmatch(r"\d{1,12}([.,]\d+)?([eE][+-]?\d\d?)?", text):
         spelled = f"{float(text.replace(',', '.')):.9f}{unit}"
-    elif re.fullmatch(r"[\d.,:]+", text):
+    elif re.fullmatch(r"[\d.,:]+", text) and not is_duration(text):
         advice = "write 8m or 00:08:00, or numbers below a heading such as 'duration (s)'"
         raise InputError("bad-time", f"the duration {text[:60]} has no clear unit; {advice}")
     try:

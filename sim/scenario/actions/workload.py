@@ -177,7 +177,7 @@ class Submit(PlacedAction, frozen=True, kw_only=True, tag="submit"):
     changed_stages: tuple[Annotated[int, Meta(ge=1)], ...] | UnsetType = UNSET
     """The stages, from 1, whose programs differ from those of the job in `reuse`."""
     table: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
-    """A CSV file next to the scenario with one job in each row, whose times count from `at`.
+    """A CSV or JSON Lines file next to the scenario with one job a row. Times count from `at`.
 
     Its headings are keys of a job, and the other keys here are their defaults. `shards` is then 1
     by default, `to` is the node in `from`, and a place in the table can replace `from`.
@@ -186,6 +186,8 @@ class Submit(PlacedAction, frozen=True, kw_only=True, tag="submit"):
     """The column of `table` that gives each key, or a weighted sum like `0.5 + 0.03 * tokens`."""
     load: Annotated[float, Meta(gt=0, le=1_000)] | UnsetType = UNSET
     """Mean number of jobs for each row of `table`, in the same span of time. The default is 1."""
+    part: tuple[str, str] | UnsetType = UNSET
+    """The times in `table` between which rows are used, such as `["1h", "70m"]`; all by default."""
     input_compression_ratio: CompressionRatio | UnsetType = UNSET
     """Factor by which each input shrinks on a slow route. By default it does not shrink."""
     output_compression_ratio: CompressionRatio | UnsetType = UNSET
@@ -473,6 +475,8 @@ class Infer(TimedAction, frozen=True, kw_only=True, tag="infer"):
     """The column of `table` that gives each key, or a weighted sum like `2 + 0.05 * tokens`."""
     load: Annotated[float, Meta(gt=0, le=1_000)] | UnsetType = UNSET
     """Mean number of requests for each row of `table`, in the same span of time; 1 by default."""
+    part: tuple[str, str] | UnsetType = UNSET
+    """The times in `table` between which rows are used, such as `["1h", "70m"]`; all by default."""
 
     @property
     def prompt_size(self) -> int:

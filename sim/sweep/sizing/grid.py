@@ -13,6 +13,7 @@ from sim.scenario.actions import ServeModel
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile
 from sim.scenario.overrides import Override, parse_override
+from sim.scenario.request_span import covered_requests
 from sim.scenario.schema import Scenario
 from sim.sweep.trial import Axis, Trial, trials_of
 
@@ -35,6 +36,8 @@ class Candidate(NamedTuple):
     values: tuple[Override, ...]
     """Each `--vary` key with its value as the user wrote it, such as `("satellites", "12")`."""
     trials: tuple[Trial, ...]
+    requests: int = 0
+    """The number of requests in the scenario, without those of a script."""
 
 
 class Grid(NamedTuple):
@@ -70,10 +73,20 @@ def grid_of(document: ScenarioFile, texts: Sequence[str], seeds: Sequence[int]) 
     trials = iter(trials_of(document, axes, "heap", seeds))
     choices = ([(key, value) for value in values] for key, values in varied)
     candidates = (
-        Candidate(values, tuple(itertools.islice(trials, len(seeds))))
+        _candidate(values, tuple(itertools.islice(trials, len(seeds))))
         for values in itertools.product(*choices)
     )
     return Grid(document, axes, tuple(candidates))
+
+
+def _candidate(values: tuple[Override, ...], trials: tuple[Trial, ...]) -> Candidate:
+    """Return a candidate, or raise `ScenarioError` if its runs would cut requests off."""
+    document = trials[0].document
+    try:
+        count = covered_requests(document.scenario, document.folder)
+    except ScenarioError as error:
+        raise document.with_location(error) from None
+    return Candidate(values, trials, count)
 
 
 def _expanded(key: str, items: Sequence[str], scenario: Scenario) -> Axis:

@@ -14,10 +14,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from protocols.errors import InputError
-from protocols.types import SECOND
 from sim.experiment import prepare
 from sim.report.run_folder import RunRecord
-from sim.scenario.actions import Infer, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.schedule import schedule_of
 from sim.sweep.failures import FailedTrial
@@ -99,8 +97,8 @@ class FleetSearch:
         """
         worst = min(self._runs[best].values(), key=lambda run: run.on_time)
         rivals = [
-            Candidate(values, tuple(sorted(trials, key=lambda trial: trial.seed != worst.seed)))
-            for values, trials in (self._candidates[index] for index in others)
+            each._replace(trials=tuple(sorted(each.trials, key=lambda t: t.seed != worst.seed)))
+            for each in (self._candidates[index] for index in others)
         ]
         options = self._options._replace(
             on_time_min=math.nextafter(worst.on_time, 1),
@@ -218,7 +216,7 @@ class FleetSearch:
             raise InputError(failure.code, f"the run of {run} failed: {failure.message}")
 
     def _ceiling(self, index: int) -> Ceiling:
-        """Return a candidate's bound at its first start, and warn of jobs that cannot count."""
+        """Return a candidate's bound at its first start."""
         if index not in self._ceilings:
             trial = self._candidates[index].trials[0]
             scenario = trial.document.scenario
@@ -228,17 +226,7 @@ class FleetSearch:
                 self._ceilings[index] = ceiling_of(scenario, topology, steps)
             except ScenarioError as error:
                 raise trial.document.with_location(error) from None
-            due = [
-                s.at + s.action.deadline_s * SECOND
-                for s in steps
-                if isinstance(s.action, Submit)
-                or (isinstance(s.action, Infer) and s.action.has_deadline)
-            ]
-            if not due and not scenario.script:
+            if not self._candidates[index].requests and not scenario.script:
                 advice = "add [[jobs]], or an `infer` action with `first_token_within`"
                 raise ScenarioError(f"the scenario has no jobs to size a fleet for: {advice}")
-            if due and max(due) > scenario.end:
-                last = f"{math.ceil((max(due) - scenario.start) / SECOND)}s"
-                lack = "the run ends before the last deadline, so it may not judge every job"
-                self._options.warn(f"{lack}: raise duration to {last}")
         return self._ceilings[index]

@@ -22,13 +22,15 @@ class StartResult(msgspec.Struct, frozen=True):
     seed: int
     epoch: str
     on_time: float
-    """The share of jobs on time. In a stopped run, it is that of the jobs until then."""
+    """The share of jobs on time. In a stopped run, it is that of the jobs decided until then."""
     late: dict[str, int]
     """The number of late jobs by cause, the most frequent first."""
     stopped: bool
     """Whether the run was stopped because it had missed too many deadlines."""
     folder: str
     """The run's folder, relative to that of the search."""
+    requests: int = 0
+    """The number of requests that `on_time` covers."""
 
     @classmethod
     def from_record(cls, record: RunRecord, folder: str) -> StartResult:
@@ -37,7 +39,11 @@ class StartResult(msgspec.Struct, frozen=True):
         late = {cause: int(counts[cause]) for cause in sorted(counts, key=lambda c: -counts[c])}
         is_stopped = ON_TIME_AT_MOST in metrics
         share = metrics.get("on_time", math.nan)
-        return cls(record.seed, record.asked.epoch, share, late, is_stopped, folder)
+        count = int(metrics.get("on_time_of", metrics["jobs_submitted"]))
+        if is_stopped and (decided := count - int(metrics["jobs_undecided"])):
+            share = round(share * count) / decided
+            count = decided
+        return cls(record.seed, record.asked.epoch, share, late, is_stopped, folder, count)
 
 
 class FleetResult(msgspec.Struct, frozen=True):
@@ -53,6 +59,8 @@ class FleetResult(msgspec.Struct, frozen=True):
     """The most frequent cause of late jobs, or the resource by which the fleet is ruled out."""
     stopped: bool = False
     runs: tuple[StartResult, ...] = ()
+    requests: int = 0
+    """The number of requests that `on_time` covers."""
 
     @property
     def rank(self) -> tuple[bool, float]:
@@ -99,6 +107,8 @@ class SizingResult(msgspec.Struct, frozen=True):
     scenario: str | None = None
     """The path of the smallest fleet's scenario file."""
     picture: str | None = None
+    tables: tuple[str, ...] = ()
+    """The number, span and rate of the requests of each table, and the part that was used."""
 
 
 def judge_fleet(
@@ -108,14 +118,22 @@ def judge_fleet(
     values = {key: _typed(text) for key, text in candidate.values}
     if not runs:
         if ceiling.on_time < on_time_min:
-            return FleetResult(values, "ruled-out", ceiling.on_time, limit=ceiling.cause)
+            return FleetResult(
+                values,
+                "ruled-out",
+                ceiling.on_time,
+                limit=ceiling.cause,
+                requests=candidate.requests,
+            )
         return FleetResult(values, "open")
     worst = min(runs, key=lambda run: run.on_time)
     status: FleetStatus = "passes" if len(runs) == len(candidate.trials) else "open"
     if min(worst.on_time, ceiling.on_time) < on_time_min or any(run.stopped for run in runs):
         status = "fails"
     limit = next(iter(worst.late), "")
-    return FleetResult(values, status, worst.on_time, worst.late, limit, worst.stopped, (*runs,))
+    return FleetResult(
+        values, status, worst.on_time, worst.late, limit, worst.stopped, (*runs,), worst.requests
+    )
 
 
 def percent(share: float) -> str:

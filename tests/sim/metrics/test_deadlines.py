@@ -1,7 +1,5 @@
 """The share of jobs that are on time, and the counts of the others, worked out by hand."""
 
-from math import isnan
-
 from meshd.core import Note, ReportJob
 from meshd.scheduler.jobs.lateness import JOB_LATE
 from protocols.types import JobId, NodeId
@@ -22,14 +20,14 @@ def late(metrics: dict[str, float]) -> dict[str, float]:
     return {name: count for name, count in metrics.items() if name.startswith("late.") and count}
 
 
-def test_a_job_that_may_still_meet_its_deadline_counts_neither_way_and_is_named() -> None:
+def test_a_job_that_may_still_meet_its_deadline_is_not_on_time_and_is_named() -> None:
     result, outcome = run(with_jobs(QUICK, TOO_LONG, ENDLESS))
-    assert (result.metrics["on_time"], result.metrics["jobs_undecided"]) == (0.5, 1)
+    assert (result.metrics["on_time"], result.metrics["jobs_undecided"]) == (1 / 3, 1)
     assert late(result.metrics) == {"late.too_long": 1}
     assert dict(result_rows(result, outcome))["on time"] == (
-        "50% (1 of 2); late: 1 too_long; 1 left out, whose deadline is after the run's end"
+        "33.3% (1 of 3); late: 1 too_long; 1 undecided, whose deadline is after the run's end"
     )
-    assert isnan(run(with_jobs(ENDLESS))[0].metrics["on_time"])
+    assert run(with_jobs(ENDLESS))[0].metrics["on_time"] == 0
 
 
 def test_a_job_is_late_although_its_coordinator_has_died_or_never_got_it() -> None:

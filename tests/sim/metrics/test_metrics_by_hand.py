@@ -25,7 +25,12 @@ TOKEN_METRICS = {"tokens_per_s", *(f"first_token_ms_{rank}" for rank in RANKS)}
 TOKEN_METRICS |= {"fleet_tokens_per_s", "joules_per_token", "late.queue", "late.no_replica"}
 """The metrics of a language model. `test_token_costs.py` and `test_late_requests.py` check them."""
 
-DEADLINE_METRICS = {"on_time", "jobs_undecided", *(f"late.{cause}" for cause in LateCause)}
+DEADLINE_METRICS = {
+    "on_time",
+    "on_time_of",
+    "jobs_undecided",
+    *(f"late.{cause}" for cause in LateCause),
+}
 """The metrics of deadlines. `test_deadlines.py` and `test_late_causes.py` check them."""
 
 GPU_METRICS = {"gpu_share", "gpu_energy_wh"}

@@ -124,6 +124,20 @@ def test_a_mistake_is_refused_before_any_run(fleet: Path, arguments: str, messag
     assert not list(Path().rglob("seed-*"))
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ("110s", "97s", "cannot judge all 20 requests: raise duration to 98s"),
+        ('table = "requests.csv"', 'to = "g", shards = 1', "raise duration to 600s"),
+    ],
+)
+def test_a_duration_that_cuts_requests_off_is_refused(fleet: Path, old, new, message) -> None:
+    fleet.write_text(CABLE.replace(old, new))
+    result = CliRunner().invoke(app, ["size", str(fleet), "--vary", "node.slots=1"])
+    assert result.exit_code == 2
+    assert "fleet.toml:4" in result.stderr and message in result.stderr
+
+
 def test_a_share_just_below_the_target_is_not_rounded_up() -> None:
     assert [percent(share) for share in (0.94999, 0.95, 0.29, 1)] == ["94.9%", "95%", "29%", "100%"]
 
@@ -279,6 +293,8 @@ def test_the_command_writes_a_fleet_that_runs_or_says_what_limits_the_best(fleet
     size = ["size", str(fleet), "--processes", "1", "--vary"]
     answer = json.loads(CliRunner().invoke(app, [*size, "node.slots=1..6", "--json"]).stdout)
     assert (answer["smallest"], answer["untried"]) == ({"node.slots": 3}, 3)
+    assert [each["requests"] for each in answer["candidates"]] == [20, 20, 20]
+    assert answer["tables"] == ["requests.csv: 20 requests in 0:01:16, or 0.263 a second"]
     assert Path(answer["picture"]).read_bytes().startswith(b"\x89PNG")
     run = CliRunner().invoke(app, ["run", answer["scenario"], "--no-out", "--json"])
     assert json.loads(run.stdout)["metrics"]["on_time"] == 1
