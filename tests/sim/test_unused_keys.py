@@ -17,7 +17,7 @@ from tests.sim.modes.drawn_traffic import run_in, scenario_with
 ALWAYS_USED = {
     "": "name question method expectation duration constellation catalog members contacts cables"
     " subset epoch link node packets letters jobs timeline liveness script sample_every expect mode"
-    " epoch_within parameters programs outlines truth bookings inline_files"
+    " epoch_within parameters programs outlines truth bookings inline_files fitted_duration"
     " laser_failures",
     "laser_failures": "share mttf mttr at",
     "truth": "clock_error shift jitter late_start early_end lost interrupted rate known",
@@ -42,7 +42,8 @@ ALWAYS_USED = {
     " checkpoint_s id guardians strict varying priority output_bytes on count rate_hz arrivals"
     " workflow published user cores memory_mb speculate publish publish_copies partial"
     " outputs_of takes reuse changed_inputs changed_stages region sunlit labels operator spread"
-    " table columns load gpus gpu_memory_mb",
+    " table columns load part gpus gpu_memory_mb"
+    " input_compression_ratio output_compression_ratio model_family",
     **{
         f"{table}region{part}": "*"
         for table in ("", "jobs.", "timeline.")
@@ -81,7 +82,7 @@ ALWAYS_USED = {
     "model-server": "name start healthy first_token concurrency cores compute prompt_compute",
     "stop-model": "name",
     "infer": "model count rate_hz size_bytes tokens prompt_tokens first_token_within"
-    " last_token_within table columns load",
+    " last_token_within table columns load part",
     "map": "count rate_hz compute workers on retries idle stateful gpus gpu_memory_mb",
     "kill": "torn",
     "partition": "one_way",
