@@ -1,6 +1,6 @@
 """Turns the rows of a table of requests into jobs with arrival times, and scales their load."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
 from random import Random
 from typing import Any, NamedTuple, cast
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from meshd.base.names import fold
 from meshd.orbits.sky.places import point_of
 from meshd.orbits.sky.stations import GroundStation, great_circle_km
-from protocols.errors import NotFound
+from protocols.errors import InputError, NotFound
 from protocols.types import Duration
 from sim.scenario.actions import Infer, Submit, TableAction
 from sim.scenario.cells import reading
@@ -54,14 +54,19 @@ def read_jobs(
     plain = replace(entry, at="0s", table=UNSET, columns=UNSET, load=UNSET, part=UNSET)
     defaults: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(plain))
     station_at = cache(partial(_station_at, stations))
+
+    def job_with(values: Mapping[str, Any]) -> TableAction:
+        keys = {**defaults, **values}
+        if place := keys.pop("place", ""):
+            keys["from"] = station_at(place)
+        return resolve(_action_with(keys))
+
+    ignored = _foreign_names(entry, table.rows[0].values, job_with, warn)
     ids = set()
     jobs = []
     for row in table.rows:
         with reading("bad-csv", f"line {row.line}"):
-            keys = {**defaults, **row.values}
-            if place := keys.pop("place", ""):
-                keys["from"] = station_at(place)
-            job = resolve(_action_with(keys))
+            job = job_with({key: each for key, each in row.values.items() if key not in ignored})
             if isinstance(job, Submit) and job.id:
                 if (job.source, job.id) in ids:
                     message = f"an earlier row has the id {job.id!r} too, and one id is one job"
@@ -98,11 +103,32 @@ def with_load(jobs: Sequence[TimedJob], load: float, rng: Random) -> list[TimedJ
     return scaled
 
 
+def _foreign_names(
+    entry: TableAction,
+    first: Mapping[str, Any],
+    job_with: Callable[[Mapping[str, Any]], TableAction],
+    warn: Callable[[str], None],
+) -> set[str]:
+    """Return the keys of nodes and places for which a published trace has names of its own.
+
+    The first row decides, so that one misspelt name further down remains an error.
+    """
+    ignored = set()
+    work = {key: first[key] for key in first.keys() & {"tokens", "output_bytes"}}
+    for key in ("place", "from", "to", "on"):
+        if entry.source and entry.columns and key not in entry.columns and key in first:
+            try:
+                job_with(work | {key: first[key]})
+            except ValueError, InputError:
+                warn(f"no column is taken for `{key}`, because the mesh has no {first[key]!r}")
+                ignored.add(key)
+    return ignored
+
+
 def _station_at(stations: Sequence[GroundStation], place: str) -> str:
     """Return the name of the station that is called `place`, or else is nearest to it."""
     if not stations:
-        advice = 'add some, or ignore the place with `place = ""`, or `lat` and `lon`, in `columns`'
-        raise ValueError(f"a request with a place needs `stations`: {advice}")
+        raise ValueError("a request with a place needs `stations`, and the scenario has none")
     named = [each for each in stations if fold(each.name) == fold(place)]
     try:
         point = named[0] if named else point_of(place)

@@ -41,6 +41,9 @@ _DAY_NUMBER = re.compile(r"[45]\d{4}\.\d{4,}")
 _ORIGINS = frozenset(("from", "place"))
 """The keys that say where a request comes from, as coordinates do. A row needs only one."""
 
+_LEAST = {"model_bytes": 1, "input_bytes": 1, "output_bytes": 8, "memory_mb": 16}
+"""The smallest sizes that a job can have. A smaller one in a table, such as 0, is rounded up."""
+
 _WORK = ("estimate_s", "tokens")
 """The keys that give the work of a request. A row in which one is 0 or -1 never ran."""
 
@@ -228,7 +231,7 @@ class _RowReader:
                 if key not in _ORIGINS:
                     self._empty[row.headings[source.column]] += 1
             else:
-                values[key] = value
+                values[key] = _LEAST[key] if value in range(_LEAST.get(key, 0)) else value
                 if source.column and not isinstance(value, str | bool):
                     self._numbers.setdefault(row.headings[source.column], []).append(value)
         axes = () if "from" in values else self._axes

@@ -250,13 +250,20 @@ def test_a_run_time_may_be_the_difference_of_two_dates() -> None:
 
 def test_columns_that_nobody_asked_for_refuse_nothing() -> None:
     table = "start,Model,id,priority,user,to,city\n1,chat,a,450,ann,x,Oz\n2,code,a,3,bo,y,Oz"
-    replay = Replay(table, columns={"at": "start", "to": "", "place": ""})
+    replay = Replay(table, columns={"at": "start"})
     assert (replay.values("id"), replay.values("user")) == (["", ""], ["ann", "bo"])
-    assert replay.warnings[:3] == [
+    assert replay.warnings[:5] == [
+        "t.csv: no column is taken for `place`, because the mesh has no 'Oz'",
+        "t.csv: no column is taken for `to`, because the mesh has no 'x'",
         "t.csv: the column 'Model' is not taken for `model_bytes`, because it has 'chat' in line 2",
         "t.csv: the column 'id' is not taken for `id`, because its values are repeated",
         "t.csv: the column 'priority' is not taken for `priority`, because it has '450' in line 2",
     ]
+
+
+def test_a_column_can_be_ignored_and_an_empty_input_has_one_byte() -> None:
+    (job,) = Replay("at,to,input_bytes\n1,s,0", columns={"to": ""}).jobs
+    assert (job.sink, job.input_bytes) == ("g", 1)
 
 
 def test_json_lines_may_have_lists_and_differ_in_their_keys() -> None:
