@@ -3,7 +3,7 @@
 import math
 import shlex
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Annotated
@@ -35,9 +35,9 @@ from sim.sweep.folder import SweepPlan, as_json
 from sim.sweep.runner import parse_seeds
 from sim.sweep.signals import interruptible
 from sim.sweep.sizing.chosen import write_scenario
-from sim.sweep.sizing.grid import Grid, grid_of
+from sim.sweep.sizing.grid import Candidate, Grid, grid_of
 from sim.sweep.sizing.search import FleetSearch, SearchOptions
-from sim.sweep.sizing.verdicts import SizingResult, StartResult, percent
+from sim.sweep.sizing.verdicts import FleetResult, SizingResult, StartResult, percent
 from sim.sweep.workers import default_jobs
 
 AHEAD_PER_PROCESS = 8
@@ -45,6 +45,9 @@ AHEAD_PER_PROCESS = 8
 
 AHEAD_ON_CLUSTER = 256
 """Number of candidates that the search queues at a time on a Dask cluster."""
+
+FIRST_ESTIMATE_S = 1.0
+"""Time after which an estimate that has found no fleet yet prints how far it has come."""
 
 REMEDIES = {
     "no_contact": "add satellites or stations, or lower link.min_elevation_deg",
@@ -109,9 +112,10 @@ def size(
 ) -> None:
     """Find the smallest fleet that completes a scenario's jobs on time.
 
-    The smallest fleet is the first candidate that passes at three start times. The command prints
-    each candidate with the causes of its late jobs, draws them in size.png, and writes the chosen
-    scenario as smallest.toml. The same command resumes after Ctrl-C.
+    The smallest fleet is the first candidate that passes at three start times. The command first
+    prints a coarse estimate. It then prints each candidate with the causes of its late jobs, draws
+    them in size.png, and writes the chosen scenario as smallest.toml. The same command resumes
+    after Ctrl-C.
 
     Exit status: 0 if a fleet suffices; 1 if none does; 2 if the search cannot run; 130 if
     interrupted.
@@ -132,6 +136,9 @@ def size(
             with _progress(grid) as on_run:
                 options = SearchOptions(share, folder, plan, workers, ahead, on_run, _warn_once())
                 search = FleetSearch(grid.candidates, options)
+                for line in _estimate_lines(grid, search.estimates(), share):
+                    with suppress(OSError):
+                        print_status(f"estimate, not a verdict: {line}")
                 result = search.run_all() if run_all else search.find_smallest()
             result = _save(result, grid, folder)
     except KeyboardInterrupt as error:
@@ -186,6 +193,27 @@ def _warn_once() -> Callable[[str], None]:
     return warn
 
 
+def _estimate_lines(grid: Grid, shares: Iterable[float | None], target: float) -> Iterator[str]:
+    """Yield the first candidate that seems to suffice, and before it a partial answer if slow."""
+    partial_at = time.perf_counter() + FIRST_ESTIMATE_S
+    total = len(grid.candidates)
+    for count, (candidate, share) in enumerate(zip(grid.candidates, shares, strict=False), 1):
+        if share is None:
+            return
+        if share >= target:
+            yield f"{_name_of(candidate)} seems to be the smallest, with {percent(share)} on time"
+            return
+        if count == total:
+            yield "no candidate seems to suffice"
+        elif time.perf_counter() > partial_at:
+            partial_at = math.inf
+            yield f"the smallest fleet seems to come after candidate {count:,} of {total:,}"
+
+
+def _name_of(candidate: Candidate) -> str:
+    return " ".join(f"{key}={value}" for key, value in candidate.values)
+
+
 @contextmanager
 def _progress(grid: Grid) -> Iterator[Callable[[int, StartResult], None]]:
     """Show the latest run on stderr: in one line on a terminal, and otherwise in a line each."""
@@ -195,7 +223,7 @@ def _progress(grid: Grid) -> Iterator[Callable[[int, StartResult], None]]:
 
     def on_run(index: int, run: StartResult) -> None:
         nonlocal line
-        name = " ".join(f"{key}={value}" for key, value in grid.candidates[index].values)
+        name = _name_of(grid.candidates[index])
         share = "stopped" if run.stopped else f"{percent(run.on_time)} on time"
         line = f"{index + 1:,} of {len(grid.candidates):,}: {name}, seed {run.seed}, {share}"
         if not is_terminal:
@@ -232,20 +260,22 @@ def _save(result: SizingResult, grid: Grid, folder: Path) -> SizingResult:
     return result
 
 
+def _row_of(fleet: FleetResult) -> tuple[str, ...]:
+    verdict = fleet.status.replace("-", " ")
+    causes = fleet.causes_text or "-"
+    if fleet.status == "ruled-out":
+        causes += f", if started at {fleet.epoch} (seed {fleet.seed})"
+    return (*fleet.texts, verdict, f"{fleet.requests:,}", fleet.share_text, causes)
+
+
 def _show(result: SizingResult, json: bool) -> None:
     """Print the candidates and the answer, and exit with `EXIT_UNMET` if no fleet suffices."""
     best = result.best
     if json:
         print_json(result)
     else:
-        rows = [
-            (
-                *(*each.texts, each.status.replace("-", " "), f"{each.requests:,}"),
-                *(each.share_text, each.causes_text or "-"),
-            )
-            for each in result.candidates
-        ]
-        print_line(*table_lines((*best.values, "verdict", "requests", "on time", "late"), rows))
+        headings = (*best.values, "verdict", "requests", "on time", "late")
+        print_line(*table_lines(headings, [_row_of(each) for each in result.candidates]))
         if result.smallest is not None:
             print_line(f"smallest: {best.name}, with {best.share_text} on time at its worst start")
         print_line(f"judged: {best.requests:,} requests", *result.tables)

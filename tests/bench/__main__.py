@@ -53,6 +53,7 @@ from tests.bench import (
     scale,
     servers,
     serving,
+    size_search,
     sky,
     sockets,
     topology,
@@ -99,6 +100,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "beacon-loss": beacon_loss.show,
     "episodes": episodes.show,
     "programs": programs.show,
+    "size": size_search.show,
     "resident-day": resident_day.show,
     "full": full.show,
     "sockets": sockets.show,
@@ -156,13 +158,13 @@ SLOW = (
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns", "counter-full"),
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
     *("transfer-cost", "command-memory", "resident-day", "fleet-sizes", "goodput", "features"),
-    *("job-times-gpus", "servers"),
+    *("job-times-gpus", "servers", "size"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 WRITTEN = (
     *("job-times", "job-times-large", "job-times-gpus", "goodput", "lasers", "executor", "jobs"),
-    *("transfer-cost", "transfers", "routes", "pair", "quiet", "programs", "servers"),
+    *("transfer-cost", "transfers", "routes", "pair", "quiet", "programs", "servers", "size"),
 )
 """Subjects whose tables the manual keeps. Measure all of them again for each release."""
 

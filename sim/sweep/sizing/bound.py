@@ -1,22 +1,27 @@
 """An upper bound on the share of jobs that a fleet can complete on time, under any scheduler.
 
-This is the processor demand criterion of real-time scheduling: the jobs that arrive and are due
-within a window cannot use more slot-seconds or GPU-seconds than the fleet has in it. The bound
-ignores links and power, which can only make more jobs late.
+A job can run only from the first contact of its source until the last contact in which its result
+can return. Within those times, the processor demand criterion of real-time scheduling applies: the
+jobs that lie within a window cannot use more slot-seconds or GPU-seconds than the fleet has in it.
+The bound ignores the sizes of data, the rates of links and power, which can only delay jobs.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import cache
 from typing import NamedTuple
 
 import numpy as np
 
+from meshd.routing.availability import PATIENCE, AwaitedRole
 from protocols.types import SECOND, Instant
 from sim.drivers.scripts.miss_limit import planned_jobs
+from sim.engine.requests import REPEAT_MAX_NS
 from sim.scenario.actions import Submit
 from sim.scenario.hardware import computers_of
 from sim.scenario.schedule import ScheduledAction
 from sim.scenario.schema import Scenario
-from sim.scenario.topology import Topology
+from sim.scenario.topology import Topology, roster_of
+from sim.sweep.sizing.coverage import ALWAYS, Coverage, spans_of
 
 CUTS_MAX = 40
 """Maximum number of instants at which windows begin and end. More only tighten the bound."""
@@ -37,39 +42,99 @@ class JobDemand(NamedTuple):
     gpus: float = 0.0
     """The GPUs of each shard. A part counts by its share of the largest GPU."""
 
+    def fits(self, speed: float) -> bool:
+        """Return whether the job can meet its deadline if it never waits for a slot."""
+        return self.span_s / speed <= self.due_s - self.arrival_s + SLACK_S
+
 
 class Ceiling(NamedTuple):
     """The highest share of jobs that can be on time, and the main cause of the other jobs."""
 
     on_time: float = 1.0
     cause: str = ""
+    seed: int | None = None
+    epoch: str = ""
+    """The start time for which the bound holds, which `seed` has chosen."""
 
 
 def ceiling_of(scenario: Scenario, topology: Topology, steps: Sequence[ScheduledAction]) -> Ceiling:
     """Return the bound for a run with the given schedule. It is 1 where none can be proved.
 
-    Faults may change speeds, and wrong clocks move deadlines, so a run with either has no bound.
+    Args:
+        topology: The result of `with_truth` for the seed of the schedule.
     """
-    jobs = planned_jobs(scenario, steps)
-    has_faults = any(not isinstance(action, Submit) for action in scenario.timeline)
-    has_wrong_clocks = scenario.truth and scenario.truth.clock_error != "0s"
-    if not jobs or has_faults or has_wrong_clocks or topology.is_lazy:
+    jobs = demands_of(scenario, topology, steps)
+    if not jobs:
         return Ceiling()
     computers = [each for each in computers_of(scenario, topology).values() if each.slots]
-    gpu_mb = max((each.gpu_memory_mb for each in computers), default=1)
-    demands = (_demand(job, at - scenario.start, gpu_mb) for at, job in jobs)
-    due = [each for each in demands if each.due_s <= scenario.duration_ns / SECOND]
     fastest = max((each.speed for each in computers), default=np.inf)
-    feasible = [d for d in due if d.span_s / fastest <= d.due_s - d.arrival_s + SLACK_S]
-    too_long = len(due) - len(feasible)
+    due = [(job, d) for job, d in jobs if d.due_s <= scenario.duration_ns / SECOND]
+    short = [(job, demand) for job, demand in due if demand.fits(fastest)]
+    feasible = [d for d in _within_contacts(scenario, topology, short) if d.fits(fastest)]
     on_gpus = [each._replace(work_s=each.work_s * each.gpus) for each in feasible if each.gpus]
-    misses = {
+    crowded = {
         "slots": misses_at_least(feasible, sum(each.slots * each.speed for each in computers)),
         "gpus": misses_at_least(on_gpus, sum(each.gpus * each.speed for each in computers)),
     }
-    scarcest, crowded = max(misses.items(), key=lambda item: item[1])
-    cause = "too_long" if too_long > crowded else scarcest
-    return Ceiling((len(jobs) - too_long - crowded) / len(jobs), cause)
+    hopeless = {"too_long": len(due) - len(short), "no_contact": len(short) - len(feasible)}
+    misses = sum(hopeless.values()) + max(crowded.values())
+    cause, _ = max((crowded | hopeless).items(), key=lambda item: item[1])
+    return Ceiling((len(jobs) - misses) / len(jobs), cause)
+
+
+def demands_of(
+    scenario: Scenario, topology: Topology, steps: Sequence[ScheduledAction]
+) -> list[tuple[Submit, JobDemand]]:
+    """Return every job of a run with its demand, or nothing if only a simulation can tell.
+
+    Any other action of the timeline may change speeds or orbits, or add requests that count in
+    `on_time`. Wrong clocks move deadlines.
+    """
+    has_actions = any(not isinstance(action, Submit) for action in scenario.timeline)
+    has_wrong_clocks = scenario.truth and scenario.truth.clock_error != "0s"
+    if has_actions or has_wrong_clocks or topology.is_lazy:
+        return []
+    computers = computers_of(scenario, topology).values()
+    gpu_mb = max((each.gpu_memory_mb for each in computers if each.slots), default=1)
+    jobs = planned_jobs(scenario, steps)
+    return [(job, _demand(job, at - scenario.start, gpu_mb)) for at, job in jobs]
+
+
+def _within_contacts(
+    scenario: Scenario, topology: Topology, jobs: Sequence[tuple[Submit, JobDemand]]
+) -> Iterator[JobDemand]:
+    """Yield each demand with the first and the last time at which its shards can run.
+
+    A node that has not heard of all others may refuse a job. Its user then retries for as long as
+    the job's deadline, which counts from the attempt that succeeds.
+    """
+    computers = computers_of(scenario, topology)
+    may_retry = topology.plan is not None and roster_of(scenario, len(computers)) != "all"
+
+    @cache
+    def link(name: str, *, sends: bool) -> Coverage:
+        spans = spans_of(topology, scenario.start, name, computers, sends=sends)
+        return ALWAYS if computers[name].slots else Coverage(spans)
+
+    for job, demand in jobs:
+        if not demand.work_s:  # It may need no node at all, or have a later deadline.
+            yield demand
+            continue
+        due_s = demand.due_s + (job.deadline_s + REPEAT_MAX_NS / SECOND if may_retry else 0)
+        returns_s = (link(name, sends=False).latest_s(due_s) for name in _receivers(job))
+        first_s = link(job.source, sends=True).earliest_s(demand.arrival_s)
+        yield demand._replace(arrival_s=first_s, due_s=min(returns_s, default=due_s))
+
+
+def _receivers(job: Submit) -> Iterator[str]:
+    """Yield the nodes that must hear from a job's last shard before the job can complete.
+
+    A job with enough time replaces a missing sink by its coordinator, which may be any guardian.
+    """
+    if job.deadline_s * SECOND <= PATIENCE[AwaitedRole.SINK].restart_ns:
+        yield job.sink
+    if job.guardians == 1:
+        yield job.source
 
 
 def _demand(job: Submit, after_ns: Instant, gpu_mb: int) -> JobDemand:

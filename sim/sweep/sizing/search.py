@@ -2,11 +2,13 @@
 
 More satellites are not always better, so the search cannot bisect. It saves time in three ways that
 cannot change its answer: a bound rules out fleets, a run stops once it has missed too many
-deadlines, and a fleet runs at its other start times only if it has passed at the first.
+deadlines, and a fleet runs at its other start times only if it has passed at the first. A coarse
+estimate only chooses which start time is the first.
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
@@ -17,11 +19,15 @@ from protocols.errors import InputError
 from sim.experiment import prepare
 from sim.report.run_folder import RunRecord
 from sim.scenario.errors import ScenarioError
-from sim.scenario.schedule import schedule_of
+from sim.scenario.hardware import computers_of
+from sim.scenario.schedule import ScheduledAction, schedule_of
+from sim.scenario.schema import Scenario
+from sim.scenario.topology import Topology, with_truth
 from sim.sweep.failures import FailedTrial
 from sim.sweep.folder import SweepPlan, claim_folder, set_aside_outdated, whole_record
 from sim.sweep.runner import Sweep, SweepProgress, records_of, run_sweep
 from sim.sweep.sizing.bound import Ceiling, ceiling_of
+from sim.sweep.sizing.estimate import estimate_of
 from sim.sweep.sizing.grid import Candidate
 from sim.sweep.sizing.verdicts import FleetResult, SizingResult, StartResult, judge_fleet
 from sim.sweep.trial import Trial
@@ -53,6 +59,29 @@ class FleetSearch:
         """The finished runs of each candidate, by seed."""
         self._ceilings: dict[int, Ceiling] = {}
         self._failures: dict[int, FailedTrial] = {}
+        self._hardest: dict[int, Trial] = {}
+        """The trial of a candidate in which the estimate expects the most late jobs."""
+        self._planned = lru_cache(len(candidates[0].trials))(self._plan)
+
+    def estimates(self) -> Iterator[float | None]:
+        """Yield the estimated share of jobs on time for each candidate, at its worst start time.
+
+        A candidate gets no further start times once it misses the target. The first one that has
+        no estimate yields None, and is the last.
+        """
+        target = self._options.on_time_min
+        for index, candidate in enumerate(self._candidates):
+            worst = self._ceiling(index).on_time
+            for position, trial in enumerate(candidate.trials):
+                if worst < target:
+                    break
+                if (share := estimate_of(*self._planned(index, position))) is None:
+                    yield None
+                    return
+                if share < worst:
+                    worst = share
+                    self._hardest[index] = trial
+            yield worst
 
     def find_smallest(self) -> SizingResult:
         """Run candidates until the first that passes is known.
@@ -114,6 +143,7 @@ class FleetSearch:
         """
         indices = range(len(self._candidates))
         self._ceiling(0)  # This finds most mistakes of the scenario before any run starts.
+        self._ceilings.clear()
         self._run_whole(indices)
         first = self._first_unrefuted()
         best = max(indices, key=lambda index: self._verdict(index).rank)
@@ -136,10 +166,10 @@ class FleetSearch:
         return next((n for n in indices if self._verdict(n).status in ("open", "passes")), None)
 
     def _wanted(self, index: int) -> list[Trial]:
-        """Return an open candidate's next trials: its first, and after that all the others."""
+        """Return an open candidate's next trials: its hardest, and then all the others."""
         runs = self._runs[index]
         missing = [trial for trial in self._candidates[index].trials if trial.seed not in runs]
-        return missing if runs else missing[:1]
+        return missing if runs else [self._hardest.get(index, missing[0])]
 
     def _run_round(self, first: int) -> None:
         """Run the trials of the first open candidate, and speculatively those of the next ones.
@@ -216,17 +246,32 @@ class FleetSearch:
             raise InputError(failure.code, f"the run of {run} failed: {failure.message}")
 
     def _ceiling(self, index: int) -> Ceiling:
-        """Return a candidate's bound at its first start."""
+        """Return a candidate's bound at the first start time that rules it out, or its lowest."""
         if index not in self._ceilings:
-            trial = self._candidates[index].trials[0]
-            scenario = trial.document.scenario
-            topology = prepare(trial.document)
-            try:
-                steps = schedule_of(scenario, topology, trial.seed, self._options.warn)
-                self._ceilings[index] = ceiling_of(scenario, topology, steps)
-            except ScenarioError as error:
-                raise trial.document.with_location(error) from None
-            if not self._candidates[index].requests and not scenario.script:
-                advice = "add [[jobs]], or an `infer` action with `first_token_within`"
-                raise ScenarioError(f"the scenario has no jobs to size a fleet for: {advice}")
+            lowest = Ceiling()
+            for position, trial in enumerate(self._candidates[index].trials):
+                ceiling = ceiling_of(*self._planned(index, position))
+                if ceiling.on_time < lowest.on_time:
+                    lowest = ceiling._replace(seed=trial.seed, epoch=trial.document.scenario.epoch)
+                if lowest.on_time < self._options.on_time_min:
+                    break
+            self._ceilings[index] = lowest
         return self._ceilings[index]
+
+    def _plan(
+        self, index: int, position: int
+    ) -> tuple[Scenario, Topology, Sequence[ScheduledAction]]:
+        """Return the scenario, the true topology and the schedule of one trial of a candidate."""
+        trial = self._candidates[index].trials[position]
+        scenario = trial.document.scenario
+        topology = prepare(trial.document)
+        try:
+            topology = with_truth(topology, scenario, trial.seed)
+            steps = schedule_of(scenario, topology, trial.seed, self._options.warn)
+            computers_of(scenario, topology)  # It finds the mistakes of `[[hardware]]`.
+        except ScenarioError as error:
+            raise trial.document.with_location(error) from None
+        if not self._candidates[index].requests and not scenario.script:
+            advice = "add [[jobs]], or an `infer` action with `first_token_within`"
+            raise ScenarioError(f"the scenario has no jobs to size a fleet for: {advice}")
+        return scenario, topology, steps

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Literal, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 from sim.drivers.scripts.miss_limit import ON_TIME_AT_MOST
 from sim.report.run_folder import RunRecord
@@ -61,6 +62,9 @@ class FleetResult(msgspec.Struct, frozen=True):
     runs: tuple[StartResult, ...] = ()
     requests: int = 0
     """The number of requests that `on_time` covers."""
+    seed: int | None = None
+    epoch: str = ""
+    """The start time to which `on_time` refers, which `seed` has chosen."""
 
     @property
     def rank(self) -> tuple[bool, float]:
@@ -116,24 +120,19 @@ def judge_fleet(
 ) -> FleetResult:
     """Return the verdict on a candidate, given the runs that it has so far and its bound."""
     values = {key: _typed(text) for key, text in candidate.values}
+    has_failed = any(run.stopped or run.on_time < on_time_min for run in runs)
+    if ceiling.on_time < on_time_min and not has_failed:
+        bound = FleetResult(values, "ruled-out", ceiling.on_time, limit=ceiling.cause)
+        return replace(bound, requests=candidate.requests, seed=ceiling.seed, epoch=ceiling.epoch)
     if not runs:
-        if ceiling.on_time < on_time_min:
-            return FleetResult(
-                values,
-                "ruled-out",
-                ceiling.on_time,
-                limit=ceiling.cause,
-                requests=candidate.requests,
-            )
         return FleetResult(values, "open")
     worst = min(runs, key=lambda run: run.on_time)
     status: FleetStatus = "passes" if len(runs) == len(candidate.trials) else "open"
-    if min(worst.on_time, ceiling.on_time) < on_time_min or any(run.stopped for run in runs):
+    if has_failed:
         status = "fails"
     limit = next(iter(worst.late), "")
-    return FleetResult(
-        values, status, worst.on_time, worst.late, limit, worst.stopped, (*runs,), worst.requests
-    )
+    fleet = FleetResult(values, status, worst.on_time, worst.late, limit, worst.stopped, (*runs,))
+    return replace(fleet, requests=worst.requests, seed=worst.seed, epoch=worst.epoch)
 
 
 def percent(share: float) -> str:

@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -42,6 +43,14 @@ ORBITS = """
 constellation = "D/10:2000:50:6/3/1:20"
 stations = ["London", "Tokyo", "Sydney"]
 """
+
+GAPS = """
+constellation = "D:8000:0:3/1/0"
+stations = ["Singapore"]
+duration = "2m"
+jobs = [{ from = "Singapore", to = "Singapore", shards = 1, at = "10s", deadline_s = 60 }]
+"""
+"""A ring that covers its station at some start times, and not at others."""
 
 
 @pytest.fixture
@@ -222,6 +231,39 @@ def test_the_search_skips_only_what_the_bound_rules_out_and_resumes(fleet: Path)
     assert workers.ran == [("3", 1), ("3", 2), ("3", 3)]
 
 
+def test_any_start_time_can_rule_a_fleet_out_and_is_named(fleet: Path) -> None:
+    fleet.write_text(GAPS)
+    grid = grid_of(open_scenario(str(fleet)), ["satellites=3"], range(1, 9))
+    trials = grid.candidates[0].trials
+
+    def is_covered(trial) -> bool:
+        scenario, topology = trial.document.scenario, prepare(trial.document)
+        return ceiling_of(scenario, topology, schedule_of(scenario, topology, 1)).on_time == 1
+
+    good, bad = (next(t for t in trials if is_covered(t) == wanted) for wanted in (True, False))
+    plan = SweepPlan("fleet", "heap", grid.axes, (), "", grid.document.scenario)
+    workers = InProcess()
+    options = SearchOptions(1, Path("out"), plan, workers, 8, lambda *_: None, lambda _: None)
+    search = FleetSearch([grid.candidates[0]._replace(trials=(good, bad))], options)
+    assert (search.first_passing(), workers.ran) == (None, [])
+    verdict = search._verdict(0)
+    assert (verdict.status, verdict.limit) == ("ruled-out", "no_contact")
+    assert (verdict.seed, verdict.epoch) == (bad.seed, bad.document.scenario.epoch)
+
+
+@pytest.mark.long
+def test_a_wrong_estimate_changes_only_the_order_of_the_start_times(
+    fleet: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shares = itertools.cycle([1, 0])
+    monkeypatch.setattr("sim.sweep.sizing.search.estimate_of", lambda *_: next(shares))
+    workers = InProcess()
+    search = search_of(fleet, "node.slots=3..4", workers)
+    assert list(search.estimates()) == [0, 0]
+    assert search.find_smallest().smallest == {"node.slots": 3}
+    assert workers.ran == [("3", 2), ("3", 1), ("3", 3)]
+
+
 @pytest.mark.long
 def test_a_hopeless_run_stops_and_counts_only_for_targets_that_it_has_missed(fleet: Path) -> None:
     fleet.write_text(CABLE + "node = { slots = 3 }")
@@ -291,7 +333,10 @@ def test_the_chosen_scenario_finds_its_files_from_another_folder(fleet: Path) ->
 @pytest.mark.long
 def test_the_command_writes_a_fleet_that_runs_or_says_what_limits_the_best(fleet: Path) -> None:
     size = ["size", str(fleet), "--processes", "1", "--vary"]
-    answer = json.loads(CliRunner().invoke(app, [*size, "node.slots=1..6", "--json"]).stdout)
+    found = CliRunner().invoke(app, [*size, "node.slots=1..6", "--json"])
+    estimate = "estimate, not a verdict: node.slots=3 seems to be the smallest, with 100% on time"
+    assert found.stderr.index(estimate) < found.stderr.index("3 of 6: node.slots=3, seed")
+    answer = json.loads(found.stdout)
     assert (answer["smallest"], answer["untried"]) == ({"node.slots": 3}, 3)
     assert [each["requests"] for each in answer["candidates"]] == [20, 20, 20]
     assert answer["tables"] == ["requests.csv: 20 requests in 0:01:16, or 0.263 a second"]
@@ -300,6 +345,10 @@ def test_the_command_writes_a_fleet_that_runs_or_says_what_limits_the_best(fleet
     assert json.loads(run.stdout)["metrics"]["on_time"] == 1
     failed = CliRunner().invoke(app, [*size, "node.slots=1..2"])
     assert failed.exit_code == 1
+    assert "estimate, not a verdict: no candidate seems to suffice" in failed.stderr
+    assert re.search(
+        r"1 +ruled out +20 +at most 40% +slots, if started at .* \(seed 1\)", failed.stdout
+    )
     assert "the best is node.slots=2" in failed.stderr
     assert "its main limit is slots" in failed.stderr
     assert not Path(answer["scenario"]).exists()
