@@ -22,6 +22,7 @@ from tests.bench import (
     episodes,
     executor,
     features,
+    first_token,
     fleet_sizes,
     full,
     goodput,
@@ -123,6 +124,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "sandbox": sandbox.show,
     "serving": serving.show,
     "servers": servers.show,
+    "first-token": first_token.show,
     "shapes": model_shapes.show,
     "clients": moving_clients.show,
     "dashboard": dashboard.show,
@@ -158,7 +160,7 @@ SLOW = (
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns", "counter-full"),
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
     *("transfer-cost", "command-memory", "resident-day", "fleet-sizes", "goodput", "features"),
-    *("job-times-gpus", "servers", "size"),
+    *("job-times-gpus", "servers", "size", "first-token"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

@@ -2,7 +2,8 @@
 
 The version "sick" never becomes healthy. A request's JSON may set `max_tokens` and `token_s`, and
 `crash_after` for the number of tokens after which the process ends. With `unframed`, the answer has
-no length and ends with its connection.
+no length and ends with its connection. Requests with `first_token_s` are answered one at a time,
+and wait so long for their first token.
 """
 
 import http.server
@@ -10,6 +11,7 @@ import json
 import os
 import socket
 import sys
+import threading
 import time
 from contextlib import suppress
 
@@ -17,6 +19,8 @@ PORT = int(sys.argv[1])
 VERSION = sys.argv[2]
 COUNTS = {"begun": 0, "left": 0}
 """The number of answers that were begun, and of those whose clients have left."""
+
+BUSY = threading.Lock()
 
 
 def successes(address):
@@ -56,6 +60,13 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self):
         request = json.loads(self.body())
+        if "first_token_s" not in request:
+            return self.answer(request)
+        with BUSY:
+            time.sleep(request["first_token_s"])
+            self.answer(request)
+
+    def answer(self, request):
         COUNTS["begun"] += 1
         if request.get("crash_after") == 0:
             os._exit(3)
