@@ -59,6 +59,8 @@ REMEDIES = {
     "heat": "give node.craft a larger radiator, or add satellites",
     "downlink": "raise link.downlink_rate_bps, or add stations",
     "too_long": "raise node.speed, or allow the jobs more time",
+    "queue": "add replicas or GPUs, or raise node.speed",
+    "no_replica": "add satellites or lasers, or send the requests after the server's start",
 }
 """The advice for a fleet that falls short, by the main cause of its late jobs."""
 
@@ -71,8 +73,9 @@ Vary = Annotated[
         metavar="KEY=VALUES",
         help="Scenario key and its values, smallest first: a list (1,2,4), a range (1..6) or a "
         "range with a step (6..24:6). The key satellites fills the constellation's planes with "
-        "that number, stations takes that many from the top of the scenario's list, and gpus gives "
-        "each satellite that many. Repeat the option to try every combination; the first key "
+        "that number, and stations takes that many from the top of the scenario's list. The keys "
+        "gpus and array_w set the GPUs and the solar array of each satellite, and replicas those "
+        "of a served model. Repeat the option to try every combination; the first key "
         "matters most.",
     ),
 ]
@@ -278,6 +281,8 @@ def _show(result: SizingResult, json: bool) -> None:
         print_line(*table_lines(headings, [_row_of(each) for each in result.candidates]))
         if result.smallest is not None:
             print_line(f"smallest: {best.name}, with {best.share_text} on time at its worst start")
+        if best.served_text:
+            print_line(f"served: {best.served_text}")
         print_line(f"judged: {best.requests:,} requests", *result.tables)
     if result.scenario:
         print_status(f"scenario: {result.scenario}")

@@ -20,7 +20,7 @@ from sim.outcomes.outcome import (
     WHOLE_PEAK_COUNTER,
     Outcome,
 )
-from sim.outcomes.tokens import tokens_text
+from sim.outcomes.tokens import token_figures, tokens_text
 from sim.outcomes.workflows import workflow_rows
 from sim.scenario.schema import WHOLE_MODES, Expectation, Scenario
 
@@ -318,7 +318,7 @@ def _application_rows(result: RunResult) -> list[tuple[str, str]]:
         rows.append(("time to first token", _spread(result, "first_token_ms", "ms")))
     if not math.isnan(got.get("tokens_per_s", math.nan)):
         rows.append(("tokens per second", f"{got['tokens_per_s']:.1f}"))
-    if served := tokens_text(got):
+    if served := tokens_text(*token_figures(got)):
         rows.append(("fleet's output", served))
     return rows
 

@@ -20,13 +20,16 @@ def joules_per_token(outcome: Outcome) -> float:
     return outcome.counters.get("energy_wh", nan) * 3_600 / (_tokens(outcome) or nan)
 
 
-def tokens_text(metrics: Mapping[str, float]) -> str:
-    """Describe the rate and the energy of a run's tokens, or return "" if it has had none."""
-    rate = metrics.get("fleet_tokens_per_s", nan)
-    if not rate > 0:
-        return ""
-    joules = metrics.get("joules_per_token", nan)
-    return f"{rate:,.1f} tokens/s" + (f" at {joules:.3g} J/token" if joules > 0 else "")
+def token_figures(metrics: Mapping[str, float]) -> tuple[float | None, float | None]:
+    """Return a run's tokens per second and joules per token, each None if it has none."""
+    rate, joules = (metrics.get(name, nan) for name in ("fleet_tokens_per_s", "joules_per_token"))
+    return rate if rate > 0 else None, joules if joules > 0 else None
+
+
+def tokens_text(rate: float | None, joules: float | None) -> str:
+    """Describe the `token_figures` of a run, or return "" if it has had no tokens."""
+    energy = f" at {joules:.3g} J/token" if joules else ""
+    return f"{rate:,.1f} tokens/s{energy}" if rate else ""
 
 
 def _tokens(outcome: Outcome) -> int:

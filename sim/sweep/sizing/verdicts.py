@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sim.drivers.scripts.miss_limit import ON_TIME_AT_MOST
+from sim.outcomes.tokens import token_figures, tokens_text
 from sim.report.run_folder import RunRecord
 from sim.sweep.sizing.bound import Ceiling
 from sim.sweep.sizing.grid import Candidate
@@ -32,6 +33,9 @@ class StartResult(msgspec.Struct, frozen=True):
     """The run's folder, relative to that of the search."""
     requests: int = 0
     """The number of requests that `on_time` covers."""
+    tokens_per_s: float | None = None
+    """The metric `fleet_tokens_per_s`, or None if no model has answered."""
+    joules_per_token: float | None = None
 
     @classmethod
     def from_record(cls, record: RunRecord, folder: str) -> StartResult:
@@ -44,7 +48,8 @@ class StartResult(msgspec.Struct, frozen=True):
         if is_stopped and (decided := count - int(metrics["jobs_undecided"])):
             share = round(share * count) / decided
             count = decided
-        return cls(record.seed, record.asked.epoch, share, late, is_stopped, folder, count)
+        tokens = token_figures(metrics)
+        return cls(record.seed, record.asked.epoch, share, late, is_stopped, folder, count, *tokens)
 
 
 class FleetResult(msgspec.Struct, frozen=True):
@@ -89,6 +94,12 @@ class FleetResult(msgspec.Struct, frozen=True):
         if self.status == "ruled-out":
             return f"at most {percent(self.on_time)}"
         return percent(self.on_time) + (" when stopped" if self.stopped else "")
+
+    @property
+    def served_text(self) -> str:
+        """The rate and the energy of the tokens at the worst start, or "" without any."""
+        worst = min(self.runs, key=lambda run: run.on_time, default=None)
+        return tokens_text(worst.tokens_per_s, worst.joules_per_token) if worst else ""
 
     @property
     def causes_text(self) -> str:
