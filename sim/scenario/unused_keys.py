@@ -160,6 +160,7 @@ RULES = (
         lambda use: use.scenario.members and not use.scenario.contacts,
         "members without contacts have no site, and so no radiation",
     ),
+    Rule("node.gpu_each_w", lambda use: not use.scenario.node.gpus, "node.gpus is not set"),
     Rule("node.ground_slots", lambda use: not use.has_stations, "the scenario has no stations"),
     Rule(
         "node.start_charge node.start_temperature_k node.array_w node.gpu_each_w",

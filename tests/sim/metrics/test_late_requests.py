@@ -108,3 +108,8 @@ def test_an_answer_that_takes_the_battery_below_its_floor_is_late(array_w, verdi
     verdicts, metrics = run(ALONE | {"node": node}, serve, infer)
     assert verdicts == [verdict] * 2
     assert metrics["joules_per_token"] == approx(6 * 420 / 120, rel=0.1)
+
+
+def test_a_concurrency_for_each_gpu_needs_gpus():
+    with pytest.raises(ScenarioError, match="with 0 GPUs"):
+        run(ALONE, SERVE | {"concurrency_per_gpu": 2})
