@@ -1,7 +1,7 @@
 """Compares the search of `meshsim size` with `--all`, on three grids of at least 30 fleets.
 
 Each figure is from one whole command in an empty folder, with its start-up, its worker and its
-picture. The grids have few requests, one guardian and two start times, to keep `--all` affordable.
+picture. The grids have few requests, one guardian and one start time, to keep `--all` affordable.
 """
 
 import json
@@ -44,8 +44,8 @@ duration = "62m"
 from = "Nairobi"
 to = "Singapore"
 at = "10s"
-count = 60
-rate_hz = 0.0167
+count = 30
+rate_hz = 0.0083
 shards = 2
 estimate_s = 60
 deadline_s = 100
@@ -62,8 +62,8 @@ link.isl = "none"
 from = "Oslo"
 to = "Oslo"
 at = "10s"
-count = 30
-rate_hz = 0.005
+count = 60
+rate_hz = 0.0102
 shards = 1
 estimate_s = 30
 deadline_s = 1200
@@ -132,7 +132,7 @@ def search(question: Question, *options: str) -> Search:
         path.write_text(COMMON + question.scenario)
         out = Path(folder, "out")
         command = [sys.executable, "-c", COMMAND, "size", str(path), "--out", str(out), *options]
-        command += ["--seeds", "1,2", "--processes", "1", *(f"--vary={v}" for v in question.vary)]
+        command += ["--seeds", "1", "--processes", "1", *(f"--vary={v}" for v in question.vary)]
         began = time.perf_counter()
         process = psutil.Popen(
             command, cwd=ROOT, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
@@ -148,7 +148,10 @@ def search(question: Question, *options: str) -> Search:
         process.poll()
         assert os.waitstatus_to_exitcode(status) in (0, 1), line
         result = json.loads((out / "size.json").read_text())
-    return Search(result, usage.ru_utime + usage.ru_stime, estimates)
+    found = Search(result, usage.ru_utime + usage.ru_stime, estimates)
+    progress = f"{found.answer} after {found.runs} runs and {found.cpu_s:.1f} CPU s"
+    print(question.name, *options, progress, *estimates, sep="; ", file=sys.stderr)
+    return found
 
 
 def show(console: Console) -> None:

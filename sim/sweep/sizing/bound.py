@@ -52,6 +52,7 @@ class Ceiling(NamedTuple):
 
     on_time: float = 1.0
     cause: str = ""
+    """The main cause of late jobs, or "" if no bound can be proved for the scenario."""
     seed: int | None = None
     epoch: str = ""
     """The start time for which the bound holds, which `seed` has chosen."""

@@ -253,7 +253,7 @@ class FleetSearch:
                 ceiling = ceiling_of(*self._planned(index, position))
                 if ceiling.on_time < lowest.on_time:
                     lowest = ceiling._replace(seed=trial.seed, epoch=trial.document.scenario.epoch)
-                if lowest.on_time < self._options.on_time_min:
+                if lowest.on_time < self._options.on_time_min or not ceiling.cause:
                     break
             self._ceilings[index] = lowest
         return self._ceilings[index]
