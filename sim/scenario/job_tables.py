@@ -114,7 +114,7 @@ def _foreign_names(
     The first row decides, so that one misspelt name further down remains an error.
     """
     ignored = set()
-    work = {key: first[key] for key in first.keys() & {"tokens", "output_bytes"}}
+    work = {key: first[key] for key in ("tokens", "output_bytes") if key in first}
     for key in ("place", "from", "to", "on"):
         if entry.source and entry.columns and key not in entry.columns and key in first:
             try:

@@ -108,7 +108,7 @@ def _table_span(entry: TableAction, table: RequestTable) -> RequestSpan:
     latest_s = [*times_s[1:], times_s[-1]] if (entry.load or 1) > 1 else times_s
     key = "deadline_s" if isinstance(entry, Submit) else "last_token_within"
     limits = [row.values.get(key, getattr(entry, key)) for row in table.rows]
-    deadlines_s = {each: replace(entry, **{key: each}).deadline_s for each in set(limits)}
+    deadlines_s = {each: replace(entry, **{key: each}).deadline_s for each in dict.fromkeys(limits)}
     due_s = max(at_s + deadlines_s[limit] for at_s, limit in zip(latest_s, limits, strict=True))
     count = round(len(times_s) * (entry.load or 1))
     span_s = times_s[-1] - times_s[0]

@@ -201,7 +201,7 @@ class _RowReader:
         cells_of(row)
         if row.headings.keys() != self._headings.keys():
             raise ValueError("the table has another header above this row")
-        for key in self._sources.keys() & _WORK:
+        for key in filter(self._sources.__contains__, _WORK):
             try:
                 if (value := value_of(key, self._sources[key], row)) in (0, -1):
                     return f"`{key}` is {value:g}"

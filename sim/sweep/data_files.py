@@ -78,15 +78,15 @@ class DataFiles:
 
     def add_command(self, words: Iterable[str], cwd: Path) -> None:
         """Note the files that a command names, also by a pattern, by their folder or in scripts."""
-        names = {name for word in words for name in (word, *_names_in(word))}
+        names = [name for word in words for name in (word, *_names_in(word))]
         pending = [cwd / name for name in names] + [cwd / "Makefile"] * ("make" in names)
         pending += [Path(each, "*") for each in pending if each.is_dir()]
         seen: set[Path] = set()
         while pending:
             pattern = str(pending.pop())
-            for path in {Path(each) for each in (pattern, *glob.glob(pattern))} - seen:  # noqa: PTH207
-                seen.add(path)
-                if path.is_file() and _is_users(path.resolve()):
+            for path in map(Path, (pattern, *glob.glob(pattern))):  # noqa: PTH207
+                if path not in seen and path.is_file() and _is_users(path.resolve()):
+                    seen.add(path)
                     self.add(path, is_named=True)
                     pending += [cwd / name for name in _names_in(_script_text(path))]
 
@@ -120,18 +120,18 @@ def have_changed(digests: Mapping[str, str], folder: Path) -> bool:
     return any(_digest_of(folder.resolve() / name) != digest for name, digest in digests.items())
 
 
-def _names_in(text: str) -> set[str]:
+def _names_in(text: str) -> list[str]:
     """Return the words of a command or a script that may be paths or patterns of paths."""
-    words = {*_WORD.findall(text), *_QUOTED.findall(text)}
+    words = dict.fromkeys((*_WORD.findall(text), *_QUOTED.findall(text)))
     paths = (word for word in words if re.search(r"\w", word) and "\0" not in word)
-    return {re.sub(r"^~/", f"{Path.home()}/", word) for word in paths}
+    return [re.sub(r"^~/", f"{Path.home()}/", word) for word in paths]
 
 
 def _script_text(path: Path) -> str:
     """Return the text of a file that may be a script, and otherwise ""."""
-    with suppress(OSError, UnicodeError):
+    with suppress(OSError):
         if path.suffix.lower() in _SCRIPT_SUFFIXES and path.stat().st_size <= _SCRIPT_BYTES_MAX:
-            return path.read_text(encoding="utf-8")
+            return os.fsdecode(path.read_bytes())
     return ""
 
 
