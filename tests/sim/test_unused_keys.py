@@ -41,6 +41,7 @@ ALWAYS_USED = {
     "submit": "shards name estimate_s deadline_s model_bytes input_bytes stages gather verify"
     " checkpoint_s id guardians strict varying priority output_bytes on count rate_hz arrivals"
     " workflow published user cores memory_mb speculate publish publish_copies partial"
+    " input_compression_ratio output_compression_ratio model_family"
     " outputs_of takes reuse changed_inputs changed_stages region sunlit labels operator spread"
     " table columns load part gpus gpu_memory_mb"
     " input_compression_ratio output_compression_ratio model_family",
