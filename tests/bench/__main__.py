@@ -65,6 +65,7 @@ from tests.bench import (
     whole,
     wide,
     wire,
+    wire_bytes,
     workflows,
 )
 from tests.bench.benchmark_page import MarkdownConsole, write_section
@@ -106,6 +107,8 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "full": full.show,
     "sockets": sockets.show,
     "transfers": transfers.show,
+    "bytes": wire_bytes.show,
+    "bytes-large": wire_bytes.show_large,
     "lasers": laser_chains.show,
     "broadcast": broadcast.show,
     "transfer-cost": transfer_cost.show,
@@ -149,6 +152,7 @@ COMPARISONS: dict[str, Callable[[Console], None]] = {
     "local-links": local_links.compare,
     "local-releases": local_start.compare,
     "transfer-releases": transfer_cost.compare,
+    "bytes-releases": transfers.compare,
 }
 """Subjects that look for regressions since the latest release.
 
@@ -161,12 +165,15 @@ SLOW = (
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
     *("transfer-cost", "command-memory", "resident-day", "fleet-sizes", "goodput", "features"),
     *("job-times-gpus", "servers", "size", "first-token"),
+    *("job-times-gpus", "servers", "bytes", "bytes-large"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 WRITTEN = (
     *("job-times", "job-times-large", "job-times-gpus", "goodput", "lasers", "executor", "jobs"),
     *("transfer-cost", "transfers", "routes", "pair", "quiet", "programs", "servers", "size"),
+    *("transfer-cost", "transfers", "routes", "pair", "quiet", "programs", "servers"),
+    *("bytes", "bytes-large"),
 )
 """Subjects whose tables the manual keeps. Measure all of them again for each release."""
 

@@ -3,6 +3,7 @@
 Blob transfers and plain TCP copies go through the same relay, so that they can be compared.
 """
 
+import re
 import socket
 import threading
 import time
@@ -17,18 +18,23 @@ LOOPBACK = "127.0.0.1"
 
 @contextmanager
 def slow_link(
-    port: int, mbps: float, rtt_ms: float, on_carried: Callable[[int], None] = lambda size: None
+    port: int,
+    mbps: float,
+    rtt_ms: float,
+    on_carried: Callable[[int], None] = lambda size: None,
+    on_returned: Callable[[int], None] = lambda size: None,
 ) -> Iterator[int]:
     """Yield a local port whose first connection is relayed to `port` over the emulated link.
 
     Args:
         on_carried: Receives the size of each piece that has reached `port`, in another thread.
+        on_returned: Receives the size of each piece that has crossed in the other direction.
     """
 
     def relay() -> None:
         near = listener.accept()[0]
         far = socket.create_connection((LOOPBACK, port))
-        for source, target, count in ((near, far, on_carried), (far, near, lambda size: None)):
+        for source, target, count in ((near, far, on_carried), (far, near, on_returned)):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             flying: SimpleQueue[tuple[float, bytes]] = SimpleQueue()
             _start(_transmit, source, flying, mbps, rtt_ms / 2e3)
@@ -37,6 +43,20 @@ def slow_link(
     with socket.create_server((LOOPBACK, 0)) as listener:
         _start(relay)
         yield listener.getsockname()[1]
+
+
+@contextmanager
+def slow_address(
+    address: str, mbps: float, rtt_ms: float, on_crossed: Callable[[int], None] = lambda size: None
+) -> Iterator[str]:
+    """Yield an address at which one connection reaches a daemon over the emulated link.
+
+    Args:
+        on_crossed: Receives the size of each piece in either direction, in other threads.
+    """
+    head, port, tail = re.split(r"/tcp/(\d+)", address)
+    with slow_link(int(port), mbps, rtt_ms, on_crossed, on_crossed) as slow_port:
+        yield f"{head}/tcp/{slow_port}{tail}"
 
 
 def _start(work: Callable[..., None], *arguments: Any) -> None:

@@ -174,7 +174,7 @@ def _cpu_s(pids: Sequence[int]) -> float:
     return total_s
 
 
-def _peak_mib(pid: int) -> float:
+def peak_mib(pid: int) -> float:
     """Return the highest resident memory of a process, or the present one outside Linux."""
     status = Path(f"/proc/{pid}/status")
     if not status.exists():
@@ -228,7 +228,7 @@ def _print_costs(console: Console, trees: dict[str, Path]) -> None:
             for name, system in turns:
                 for work, cost in system.costs(folder / "file").items():
                     samples[work][name].append(cost)
-        peaks = [f"{max(map(_peak_mib, system.pids)):.0f} MiB" for system in systems.values()]
+        peaks = [f"{max(map(peak_mib, system.pids)):.0f} MiB" for system in systems.values()]
     table = Table(f"a file of {FILE_MB} MB", *systems, box=None)
     for work, by_system in samples.items():
         table.add_row(work, *(_cell(by_system[name]) for name in systems))

@@ -1,14 +1,14 @@
 """Measures blob transfers over slow links: against plain TCP, and over one and three paths."""
 
 import os
-import re
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from operator import sub
 from pathlib import Path
+from statistics import median
 from typing import NamedTuple
 
 from rich.console import Console
@@ -16,8 +16,10 @@ from rich.table import Table
 
 from meshd.host.adapters.terminal import working
 from tests.bench.line import Line, line
+from tests.bench.measure import ROOT
 from tests.bench.simulated_transfers import side_by_side, simulated_s
-from tests.bench.slow_link import plain_copy_s, slow_link
+from tests.bench.slow_link import plain_copy_s, slow_address
+from tests.released.mixed_mesh import LATEST, released_tree
 
 LINKS = ((1, 40, 2_000_000), (50, 40, 75_000_000), (100, 150, 200_000_000))
 """The single-link cases, each as (rate in Mb/s, round-trip time in ms, blob size in bytes)."""
@@ -31,6 +33,9 @@ PATHS_BYTES = 60_000_000
 SIMULATED_BYTES = 300_000_000
 """Size of the simulated file, which has two parts. Nodes hash and authenticate every byte of it."""
 
+TURNS = 7
+"""Number of transfers of each kind that each release makes in the comparison of times."""
+
 
 class Fetch(NamedTuple):
     """The measurements of one blob transfer."""
@@ -40,9 +45,9 @@ class Fetch(NamedTuple):
     """The CPU time of the busiest daemon divided by `seconds`. Near 1, the CPU is the limit."""
 
 
-def timed_fetch(mesh: Line, at: int, size: int) -> Fetch:
-    """Store a random blob at the first daemon, and measure how daemon `at` fetches it."""
-    cid = mesh.client(0).put_blob(os.urandom(size))
+def timed_fetch(mesh: Line, at: int, data: bytes) -> Fetch:
+    """Store a blob at the first daemon, and measure how daemon `at` fetches it."""
+    cid = mesh.client(0).put_blob(data)
     daemons = [mesh.process(number) for number in range(len(mesh.facts))]
     before_s = [sum(daemon.cpu_times()[:2]) for daemon in daemons]
     began = time.perf_counter()
@@ -59,21 +64,29 @@ def _fetch(mesh: Line, at: int, cid: str) -> None:
 
 
 @contextmanager
+def slowly_joined(
+    mesh: Line, mbps: float, rtt_ms: float, on_crossed: Callable[[int], None] = lambda size: None
+) -> Iterator[None]:
+    """Join the first two daemons by an emulated slow link, as `slow_address` makes it."""
+    with slow_address(mesh.facts[0]["addresses"][0], mbps, rtt_ms, on_crossed) as address:
+        mesh.client(1).post("/v1/connect", address=address)
+        mesh.until(lambda: mesh.reaches(1, 0) and mesh.reaches(0, 1))
+        yield
+
+
+@contextmanager
 def _slow_pair(mbps: float, rtt_ms: float, tree: Path | None = None) -> Iterator[Line]:
     """Run two daemons that are joined by an emulated slow link."""
     with tempfile.TemporaryDirectory() as folder, line(Path(folder), 1, tree=tree) as mesh:
         mesh.start(1)
-        head, port, tail = re.split(r"/tcp/(\d+)", mesh.facts[0]["addresses"][0])
-        with slow_link(int(port), mbps, rtt_ms) as slow:
-            mesh.client(1).post("/v1/connect", address=f"{head}/tcp/{slow}{tail}")
-            mesh.until(lambda: mesh.reaches(1, 0) and mesh.reaches(0, 1))
+        with slowly_joined(mesh, mbps, rtt_ms):
             yield mesh
 
 
 def over_slow_link(size: int, mbps: float, rtt_ms: float) -> Fetch:
     """Measure the fetch of a blob between two daemons over an emulated slow link."""
     with _slow_pair(mbps, rtt_ms) as mesh:
-        return timed_fetch(mesh, 1, size)
+        return timed_fetch(mesh, 1, os.urandom(size))
 
 
 def pings_beside_fetch(tree: Path, size: int, mbps: float | None) -> list[float]:
@@ -96,12 +109,12 @@ def over_relays(size: int) -> tuple[Fetch, Fetch]:
     """Measure the fetch of a blob through one relay, and through three parallel relays."""
     rate = "--emulate-rate-mbps", str(PATH_MBPS)
     with tempfile.TemporaryDirectory() as folder, line(Path(folder), 3, *rate) as mesh:
-        one = timed_fetch(mesh, 2, size)
+        one = timed_fetch(mesh, 2, os.urandom(size))
         mesh.start(3, 4)
         for relay, end in ((3, 0), (3, 2), (4, 0), (4, 2)):
             mesh.client(relay).post("/v1/connect", address=mesh.facts[end]["addresses"][0])
         time.sleep(5)  # until gossip has settled
-        return one, timed_fetch(mesh, 2, size)
+        return one, timed_fetch(mesh, 2, os.urandom(size))
 
 
 def show(console: Console) -> None:
@@ -127,4 +140,29 @@ def show(console: Console) -> None:
         worlds = (side_by_side([100] * count, 10) for count in (1, 3))
         one_s, three_s = (simulated_s(world, SIMULATED_BYTES) for world in worlds)
         add_row(what, Fetch(three_s, 0.0), "one path", one_s)
+    console.print(table)
+
+
+def compare(console: Console) -> None:
+    """Print the time of transfers that compression cannot help, beside the latest release."""
+    trees = {f"release {LATEST}": released_tree(LATEST), "this commit": ROOT}
+    text = b"".join(page.read_bytes() for page in ROOT.glob("docs/**/*.md")) * 200
+    cases = (
+        ("30 MB of random bytes at 50 Mb/s", 50, lambda: os.urandom(30 * 10**6)),
+        ("200 MB of random bytes on loopback", None, lambda: os.urandom(200 * 10**6)),
+        ("200 MB of text on loopback", None, lambda: os.urandom(8) + text[: 200 * 10**6]),
+    )
+    table = Table(f"median of {TURNS} fetches", *trees, "ratio", box=None)
+    for what, mbps, make_data in cases:
+        with working(what), ExitStack() as stack:
+            times: dict[Line, list[float]] = {}
+            for tree in trees.values():
+                folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+                pair = _slow_pair(mbps, 40, tree) if mbps else line(folder, 2, tree=tree)
+                times[stack.enter_context(pair)] = []
+            for turn in range(TURNS):
+                for mesh in reversed(times) if turn % 2 else times:
+                    times[mesh].append(timed_fetch(mesh, 1, make_data()).seconds)
+        theirs_s, ours_s = map(median, times.values())
+        table.add_row(what, f"{theirs_s:.2f} s", f"{ours_s:.2f} s", f"{ours_s / theirs_s:.3f}")
     console.print(table)
