@@ -3,7 +3,7 @@
 import pytest
 
 from sim import Simulation
-from tests.network.blobs.pack_inputs import edited, table
+from tests.network.blobs.pack_inputs import edited, noise, table
 
 
 def fetcher(mesh: Simulation, folder):
@@ -31,6 +31,14 @@ def test_the_first_blob_on_a_slow_cable_changes_to_its_pack_midway(tmp_path):
         saved_on = fetcher(mesh, tmp_path)
         assert saved_on(table(2_000_000)) > 1_000_000
         assert saved_on(table(100_000, 1)) > 50_000
+
+
+def test_blobs_of_one_piece_also_show_that_a_cable_is_slow(tmp_path):
+    with cabled(2e6, 20) as mesh:
+        saved_on = fetcher(mesh, tmp_path)
+        old = noise(100_000)
+        assert saved_on(old) == 0
+        assert saved_on(edited(old, 500)) > 90_000
 
 
 @pytest.mark.parametrize("delay_ms", [0.1, 30])

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from meshd.network.blobs.sources import BlobSource
 from meshd.routing.route_rates import link_rates_bps
 from meshd.routing.router import Router
+from protocols.blob import Chunk
 from protocols.pack import PACKED_BPS_MAX
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
@@ -18,6 +19,12 @@ SAMPLE_NS = 250 * MILLISECOND
 
 SAMPLE_BYTES = PACKED_BPS_MAX / 8 * SAMPLE_NS / SECOND
 """Amount of data from which a shorter sample shows that a route is fast."""
+
+FIRST_TIMED_BYTES = range(32 << 10, 4 << 20)
+"""The sizes of the blobs whose first piece is timed. A source first verifies a larger one."""
+
+OPENING_NS = 20 * MILLISECOND
+"""Time for which a source may work on a blob's first piece, which is not held against the route."""
 
 SPEEDS_MAX = 1_024
 """Maximum number of sources whose rate is remembered. The oldest is forgotten first."""
@@ -48,9 +55,10 @@ class SourceSpeeds:
             rate_bps = self._speeds[source.node].rate_bps
         return max(1, round(rate_bps)) if rate_bps <= PACKED_BPS_MAX else None
 
-    def on_piece(self, source: BlobSource, length: int, asked_at: Instant, now: Instant) -> None:
-        """Time a piece, which must be neither the first of its blob nor the answer to a retry."""
-        if source.rate_bps <= PACKED_BPS_MAX:
+    def on_piece(self, source: BlobSource, piece: Chunk, asked_at: Instant, now: Instant) -> None:
+        """Time a piece, which must not be the answer to a retry."""
+        is_timed = piece.offset > 0 or piece.size in FIRST_TIMED_BYTES
+        if source.rate_bps <= PACKED_BPS_MAX or not is_timed:
             return
         node = source.node
         speed = self._speeds.setdefault(node, _Speed())
@@ -58,8 +66,10 @@ class SourceSpeeds:
             del self._speeds[next(iter(self._speeds))]
         if asked_at >= speed.arrived_at:  # The route was idle, so its latency has passed too.
             asked_at += 2 * self._router.delays_from(self._me, now).get(node, 0)
+        if not piece.offset:
+            asked_at += OPENING_NS
         speed.busy_ns += max(0, now - max(asked_at, speed.arrived_at))
-        speed.size_bytes += length
+        speed.size_bytes += len(piece.data)
         speed.arrived_at = now
         if speed.size_bytes >= SAMPLE_BYTES or speed.busy_ns >= SAMPLE_NS:
             rate_bps = 8 * speed.size_bytes * SECOND / max(1, speed.busy_ns)
