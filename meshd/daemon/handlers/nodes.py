@@ -92,7 +92,6 @@ class NodesApi:
         node = self._node
         now = context.clock.now()
         ahead_ns = [neighbour.ahead_ns for neighbour in node.neighbours.view() if neighbour.ready]
-        saved_sent_bytes, saved_received_bytes = saved_bytes(node)
         return DaemonStatus(
             **asdict(self.identity()),
             mission_time=format_time(now),
@@ -135,9 +134,13 @@ class NodesApi:
             versions_awaited=sorted(each.listed.number for each in node.sky.awaited()),
             node_problems=problem_groups(context),
             restored=self._restored,
-            saved_sent_bytes=saved_sent_bytes,
-            saved_received_bytes=saved_received_bytes,
+            **self._savings(),
         )
+
+    def _savings(self) -> dict[str, Any]:
+        """Return the fields of the status on the bytes that did not have to cross a link."""
+        sent, received = saved_bytes(self._node)
+        return {"saved_sent_bytes": sent, "saved_received_bytes": received}
 
     def _memory_sizes(self) -> dict[str, Any]:
         """Return the fields of the status on the memory for shards and for transfers."""
