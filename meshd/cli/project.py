@@ -145,7 +145,7 @@ def _print_item(item: dict[str, Any], outcome: str) -> None:
 def _describe_transfer(transfer: dict[str, Any]) -> str:
     whole = format_bytes(transfer["whole_bytes"])
     packed = format_bytes(transfer["bytes"])
-    is_packed = transfer["bytes"] < transfer["whole_bytes"]
+    is_packed = packed != whole
     node = transfer["node"] or "a node"
     if transfer["takes_s"] is None:
         text = f"sends up to {whole} to {node}"

@@ -85,7 +85,7 @@ def _transfer(client: Client, me: str, node: str, size: int) -> Record:
     transfer |= transfer.get("in_pieces", {})
     if transfer["arrive"] is None:
         raise _Unpredictable(transfer["why"])
-    slowest = min(transfer["hops"], key=itemgetter("rate_bps"), default={})
+    slowest: Record = min(transfer["hops"], key=itemgetter("rate_bps"), default={})
     if slowest.get("rate_basis") == "assumed":
         raise _Unpredictable("the rate of a standing link is not known")
     return dict(transfer)
