@@ -10,12 +10,11 @@ def fetcher(mesh: Simulation, folder):
     """Return a function that has the satellite fetch some data, and returns the bytes saved."""
 
     def saved_on(data: bytes) -> int:
-        blobs = mesh._run.mesh.world.node("sat").blobs
-        before = blobs.saved_bytes()[1]
+        before = mesh.client("sat").status()["saved_received_bytes"]
         cid = mesh.client("ground").publish("file", data)["cid"]
         mesh.client("sat").save_blob(cid, folder / "fetched", node="ground")
         assert (folder / "fetched").read_bytes() == data
-        return blobs.saved_bytes()[1] - before
+        return mesh.client("sat").status()["saved_received_bytes"] - before
 
     mesh.run_for("5s")
     return saved_on
@@ -23,7 +22,8 @@ def fetcher(mesh: Simulation, folder):
 
 def cabled(rate_bps: float, delay_ms: float) -> Simulation:
     cable = {"between": ["ground", "sat"], "rate_bps": rate_bps, "light": f"{delay_ms}ms"}
-    return Simulation({"members": ["ground", "sat"], "cables": [cable], "duration": "1h"})
+    members = {"members": ["ground", "sat"], "node": {"blobs": "cached"}}
+    return Simulation({**members, "cables": [cable], "duration": "1h"})
 
 
 def test_the_first_blob_on_a_slow_cable_changes_to_its_pack_midway(tmp_path):
