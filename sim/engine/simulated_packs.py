@@ -5,7 +5,7 @@ modelled blob repeats the same pattern to a smaller size, so it takes constant t
 """
 
 from collections import defaultdict
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from meshd.core import BlobPacked, BlobRejected, BlobStored, Event, PackBlob, UnpackBlob
 from meshd.network.blobs.disk_effects import perform_disk_effects
@@ -16,9 +16,6 @@ from protocols.types import SECOND, Cid, Instant
 from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.host import Host
 from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes, cid_of_compacted, modelled_bytes
-
-if TYPE_CHECKING:
-    from sim.engine.simulator import Simulator
 
 HASHED_BYTES_MAX = 1 << 18
 """Maximum size of a modelled pack whose CID is the hash of its content."""
@@ -31,8 +28,15 @@ class SimulatedPacks:
         ratios: The compression ratio of each modelled blob that has one.
     """
 
-    def __init__(self, simulator: Simulator) -> None:
-        self._simulator = simulator
+    def __init__(
+        self,
+        now: Callable[[], Instant],
+        call_after: Callable[..., None],
+        post: Callable[[Host, Event], None],
+    ) -> None:
+        self._now = now
+        self._call_after = call_after
+        self._post = post
         self.ratios: dict[Cid, float] = {}
         self._free_at: defaultdict[int, Instant] = defaultdict(int)
         """The time at which each host will have finished its modelled packs."""
@@ -43,7 +47,6 @@ class SimulatedPacks:
 
     def perform(self, host: Host, effect: PackBlob | UnpackBlob) -> None:
         """Answer an effect once its CPU time has passed and the disk takes its result."""
-        simulator = self._simulator
         node = host.node
         cid = effect.cid if isinstance(effect, PackBlob) else effect.packing.cid
         is_modelled = cid in self.ratios and self._is_repaid(effect)
@@ -61,15 +64,15 @@ class SimulatedPacks:
             else:
                 events = perform_disk_effects([effect], host.blobs)
             for event in events:
-                simulator.post(host, event)
+                self._post(host, event)
 
         if not is_modelled:
             finish()
             return
         size = effect.size or host.blobs.size(cid) or 0
         work_ns = round(8 * size * SECOND / PACKING_BPS / 2)  # Each end has half of the work.
-        self._free_at[host.index] = max(simulator.now, self._free_at[host.index]) + work_ns
-        simulator.call_after(self._free_at[host.index] - simulator.now, finish)
+        self._free_at[host.index] = max(self._now(), self._free_at[host.index]) + work_ns
+        self._call_after(self._free_at[host.index] - self._now(), finish)
 
     def _is_repaid(self, effect: PackBlob | UnpackBlob) -> bool:
         if isinstance(effect, UnpackBlob):
