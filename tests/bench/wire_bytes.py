@@ -206,7 +206,7 @@ def _texts(pair: Pair, inputs: Path) -> Iterator[Work]:
     def follow(path: Path) -> None:
         job = pair.ground.submit(_job("sh", "-c", f"cat {path} >&2"))
         text = "".join(entry["text"] for entry in pair.ground.logs(job, follow=True))
-        assert len(text) == len(path.read_text())
+        assert text == path.read_text()
 
     def letter(path: Path) -> None:
         pair.ground.send("n1", path.read_bytes())

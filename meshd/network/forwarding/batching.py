@@ -151,8 +151,10 @@ class PayloadBatcher:
         is_burst = self._continues_burst(offer, now)
         has_reason = wait_ns or is_burst or lane in self._batches
         if not has_reason or plain_bytes > SMALL_BYTES or not self._may_wait(offer):
-            # A report must not overtake the blobs that were pushed for it.
-            return [self._pack(lane, now), offer] if thin_ns and lane in self._batches else [offer]
+            # A chunk of a log must not overtake a smaller one, nor a report its pushed blobs.
+            waiting = self._batches[lane].offers if lane in self._batches else ()
+            is_behind = any(thin_ns or each.port == offer.port for each in waiting)
+            return [self._pack(lane, now), offer] if is_behind else [offer]
         if self._expires_apart(offer, lane, now):
             return [self._pack(lane, now), *self.add(offer, held_count, now)]
         if lane not in self._batches:
