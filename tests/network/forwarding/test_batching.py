@@ -52,6 +52,18 @@ def test_an_idle_node_sends_each_payload_at_once() -> None:
     assert batcher.due_at is None
 
 
+def test_a_large_payload_does_not_overtake_small_ones_of_its_port() -> None:
+    """The chunks of a log lie on both sides of the limit, and are shown as they arrive."""
+    batcher = PayloadBatcher(A, LocalHealth(), REAL_TIME)
+    for n in range(4):
+        batcher.add(payload(n), 0, T0)
+    large = PayloadOffered(
+        PacketId("large"), C, "job", bytes(SMALL_BYTES + 1), 30 * SECOND, priority=Priority.CONTROL
+    )
+    parcel, last = batcher.add(large, 0, T0)
+    assert parts(parcel) == ["n2", "n3"] and last == large
+
+
 def test_a_burst_is_packed_and_leaves_in_the_same_instant() -> None:
     batcher = PayloadBatcher(A, LocalHealth(), REAL_TIME)
     assert [len(batcher.add(payload(n), 0, T0)) for n in range(5)] == [1, 1, 0, 0, 0]
