@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -46,12 +47,13 @@ class ProjectCalls:
             MeshError: Any error with which the daemon would refuse a change. The message has a
                 line for each item that fails.
         """
-        from meshd.client.project.transfers import estimate_transfers
-
         with self._plan(project, prune, 0, warn) as plan:
             for item in plan.items:
                 plan.warn_of(item)
-                item.transfers = estimate_transfers(self._client, item)
+                if find_spec("numpy"):  # An installation of only the client may lack it.
+                    from meshd.client.project.transfers import estimate_transfers
+
+                    item.transfers = estimate_transfers(self._client, item)
         return plan.to_record()
 
     def apply(

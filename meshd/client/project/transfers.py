@@ -15,13 +15,15 @@ from meshd.host.jobfiles.content import Content, ContentSpool
 from meshd.network.blobs.packs.matching import Matcher, Read
 from meshd.network.blobs.packs.segments import PackWriter
 from meshd.network.blobs.packs.work import bases_worth_searching, saving_min_at
-from meshd.routing.route_rates import THIN_BPS
 from protocols.errors import MeshError
 from protocols.pack import BASE_BYTES_MIN, PACKED_BPS_MAX
 from protocols.types import Cid
 
 NODES_MAX = 3
 """Maximum number of nodes of an item that get an estimate, since each takes two route searches."""
+
+ASSUMED_BPS = 1e6
+"""The slow rate for which a size is estimated if the route has no known rate."""
 
 ORDER_BYTES = 3_000
 """Typical size of the messages of an order, which count towards its time."""
@@ -58,7 +60,7 @@ def estimate_transfers(client: Client, item: ItemPlan) -> list[Record]:
         whole_bytes = sum(blob.size for blob in _new_blobs(item, has_earlier).values())
         if not whole_bytes:
             continue
-        rate_bps = THIN_BPS  # If the rate is unknown, the size is that on a slow route.
+        rate_bps = ASSUMED_BPS
         takes_s = None
         notes = ["a node gets only the share for its platform or stage"] if item.is_divided else []
         try:
