@@ -165,14 +165,13 @@ SLOW = (
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
     *("transfer-cost", "command-memory", "resident-day", "fleet-sizes", "goodput", "features"),
     *("job-times-gpus", "servers", "size", "first-token"),
-    *("job-times-gpus", "servers", "bytes", "bytes-large"),
+    *("bytes", "bytes-large"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 WRITTEN = (
     *("job-times", "job-times-large", "job-times-gpus", "goodput", "lasers", "executor", "jobs"),
     *("transfer-cost", "transfers", "routes", "pair", "quiet", "programs", "servers", "size"),
-    *("transfer-cost", "transfers", "routes", "pair", "quiet", "programs", "servers"),
     *("bytes", "bytes-large"),
 )
 """Subjects whose tables the manual keeps. Measure all of them again for each release."""
