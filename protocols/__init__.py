@@ -13,7 +13,7 @@ docstrings of the messages, their fields and their modules.
 |                            | CheckpointStored, Overdue, Finished, OutputsPublished, Release, |
 |                            | ResultReady, ResultStored, ResultUnavailable, RemoveJobs,       |
 |                            | JobsRemoved, CancelRequest, AskKept, ShardsKept, NewGuardians,  |
-|                            | AskRuns, RunsReport                                             |
+|                            | AskRuns, RunsReport, Overloaded                                 |
 | packet port "blob"         | Want, WantRun, Chunk, Run, ChunkBatch, Missing, Referral,       |
 |                            | Pending                                                         |
 | packet port "guard"        | AppendRows, AppendReply, RequestVote, VoteReply, MemberRemoved, |

@@ -244,7 +244,7 @@ class Offer(LastFieldOptional, frozen=True, tag="offer"):
     The node holds the shard under a lease, which expires if no renewal arrives for `lease_ns`.
     """
 
-    optional_items = 6
+    optional_items = 7
 
     job: Job_
     shard: ShardIndex
@@ -310,6 +310,8 @@ class Offer(LastFieldOptional, frozen=True, tag="offer"):
     While that presence is current and the two nodes are in contact, the holder may renew rarely.
     After its first renewal, it then renews a fifth as often.
     """
+    is_given_up: bool | None = None
+    """True if the job was given up in overload, so that its shards go last. Omitted otherwise."""
 
 
 class InputsReady(LastFieldOptional, frozen=True, tag="feed"):
@@ -504,6 +506,17 @@ class Overdue(msgspec.Struct, frozen=True, array_like=True, tag="overdue"):
     """Time for which this run has lasted, without the wait for its inputs and its slot."""
 
 
+class Overloaded(msgspec.Struct, frozen=True, array_like=True, tag="overloaded"):
+    """A holder's notice that a queued shard is expected to start too late for its job's deadline.
+
+    It goes only to a coordinator with the feature "v12", which may give up the whole job.
+    """
+
+    job: Job_
+    shard: ShardIndex
+    epoch: Epoch
+
+
 class LogOutput(LastFieldOptional, frozen=True, tag="said"):
     """Text that a running shard has written since the holder's last such message.
 
@@ -583,6 +596,9 @@ class OutputsPublished(LastFieldOptional, frozen=True, tag="published"):
     """
 
 
+GIVEN_UP = "given-up"
+"""The code of a `Release` after which a holder keeps a job's shards, but serves them last."""
+
 UNLESS_BEGUN = "unless-begun"
 """The code of a `Release` that a holder ignores if the shard is running or has a result."""
 
@@ -602,6 +618,8 @@ class Release(LastFieldOptional, frozen=True, tag="release"):
     The codes "job-ended", "cancelled" and "deadline" mean that the whole job has ended, so the
     holder also discards the other shards that it has of that job from that coordinator. The
     coordinator still releases each of them.
+
+    The code "given-up" ends no lease. The holder serves all shards of the job last from then on.
 
     The code "warm-job-ended" follows those for a job with an initializer, and goes to every node
     that has run one of its shards. That node ends the processes that it has kept for the job.
@@ -742,6 +760,7 @@ ShardMessage: TypeAlias = (
     Accept
     | Decline
     | Overdue
+    | Overloaded
     | LogOutput
     | CheckpointSaved
     | Finished
@@ -765,6 +784,7 @@ JobMessage: TypeAlias = (
     | NewGuardians
     | Adopt
     | Overdue
+    | Overloaded
     | LogOutput
     | CheckpointSaved
     | CheckpointStored

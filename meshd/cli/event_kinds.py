@@ -12,8 +12,9 @@ _NAMES = """
     certificate-file-stale certificate-renewed clock-differs clock-jumped clock-reset clock-slowed
     copies-surplus disconnected duplicate-key elements equivocation fault-ended fault-injected
     file-expired file-lost file-refused file-skipped forged-source gossip-table-full internal job
-    job-cancelled job-ended job-exists job-forgotten job-late job-removed kept-full letter-arrived
-    letter-kept letter-refused letter-settled link-down link-failed link-up listings-full missed
+    job-cancelled job-ended job-exists job-forgotten job-given-up job-late job-removed kept-full
+    letter-arrived letter-kept letter-refused letter-settled link-down link-failed link-up
+    listings-full missed
     model-cancelled model-moved model-taken-over name-conflict node-cleared node-gone node-left
     node-replaced node-suspected not-exposed operator-keys-changed outputs-removed
     outputs-superseded outputs-withdrawn packet-arrived

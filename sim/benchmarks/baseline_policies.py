@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from meshd.scheduler.placement.candidates import NEVER_NS
-from meshd.scheduler.placement.slots import left_ns
+from meshd.scheduler.placement.slot_plan import left_ns
 from protocols.types import Instant
 from sim.benchmarks.constellation import sending_ns
 from sim.benchmarks.placement_run import PlacementPolicy, PlacementRun

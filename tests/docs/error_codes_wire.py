@@ -248,6 +248,10 @@ WIRE_CODES: dict[str, tuple[str, str]] = {
         "`Release`",
         "The holder did not renew the lease in time, and its run cannot be adopted.",
     ),
+    "given-up": (
+        "`Release`",
+        "The job was given up in overload. The holder keeps its shards, and serves them last.",
+    ),
     "unless-begun": (
         "`Release`",
         "The lease has expired. A holder that is running the shard or has its result keeps it, "

@@ -87,6 +87,7 @@ NO_CONFIRMATIONS = {
         "Renew",
         "Finished",
         "Overdue",
+        "Overloaded",
         "LogOutput",
         "CheckpointSaved",
         "RunsReport",

@@ -83,6 +83,8 @@ class JobWaits:
             message = self._for_predecessor(name, job.row.spec.outputs_of.job)
         elif job.row.spec.beside and wait.code == "queue-full":
             message += ", since other commands of `resident exec` run there; see: meshd job ls"
+        elif job.is_given_up:
+            message += "; it was given up in overload, and gets only slots that others do not need"
         elif wait.reason not in (Awaited.STORAGE, Awaited.SECOND_HOLDER):
             has_begun = bool(job.count[Phase.FINISHED] or job.count[Phase.DELIVERED])
             start = describe_start(starts_at, job.deadline, self._now, has_begun=has_begun)

@@ -6,7 +6,7 @@ up, because that saves the most time for the others.
 """
 
 import heapq
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
@@ -26,7 +26,9 @@ class Demand(NamedTuple):
     """The task's share of the node's GPUs, expressed in slots."""
 
 
-def worth_serving(demands: Sequence[Demand], plan: SlotPlan, slots: int) -> list[int]:
+def worth_serving(
+    demands: Sequence[Demand], plan: SlotPlan, slots: int, kept: Container[int] = ()
+) -> list[int]:
     """Return the indices of the tasks that can all be in time, in the order in which to start them.
 
     No task is given up for one of lower priority. Tasks with GPUs and tasks without wait for
@@ -35,6 +37,7 @@ def worth_serving(demands: Sequence[Demand], plan: SlotPlan, slots: int) -> list
     Args:
         plan: A plan of the running tasks, which cannot be used afterwards.
         slots: The node's slots, among which the time of a task that is given up is divided.
+        kept: The tasks that never give way to a shorter one, because that would waste their job.
     """
     order = sorted(range(len(demands)), key=lambda index: _rank(demands[index]))
     served: set[int] = set()
@@ -56,7 +59,8 @@ def worth_serving(demands: Sequence[Demand], plan: SlotPlan, slots: int) -> list
                 saved[has_gpus] += gain_ns // slots
             plan.place(size, run_ns)
             served.add(index)
-            heapq.heappush(longest, (-work_ns, index))
+            if index not in kept:
+                heapq.heappush(longest, (-work_ns, index))
     return [index for index in order if index in served]
 
 

@@ -42,6 +42,16 @@ def total_size(sizes: Iterable[Size]) -> Size:
     return total
 
 
+def left_ns(expected_ns: Duration, done_ns: Duration) -> Duration:
+    """Estimate the remaining time of a run that should take `expected_ns` and has run `done_ns`.
+
+    The estimate is pessimistic: never less than the mean of the two arguments. This offsets the
+    winner's curse. A coordinator picks the earliest of many bids, which is the one most likely to
+    be too optimistic.
+    """
+    return max(expected_ns - done_ns, (expected_ns + done_ns) // 2)
+
+
 class SlotPlan:
     """Predicts the starts of tasks on one node by list scheduling, in the order of `place`.
 

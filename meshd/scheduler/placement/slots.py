@@ -16,7 +16,7 @@ from typing import NamedTuple
 from meshd.core.gpus import GPU_SHORTAGE
 from meshd.scheduler.placement.gpu_pool import GpuLoan, GpuPool
 from meshd.scheduler.placement.overload import Demand, worth_serving
-from meshd.scheduler.placement.slot_plan import ONE_SLOT, Size, SlotPlan, total_size
+from meshd.scheduler.placement.slot_plan import ONE_SLOT, Size, SlotPlan, left_ns, total_size
 from protocols.bounds import BID_SLOTS_MAX
 from protocols.jobspec import STOP_GRACE_S
 from protocols.types import MINUTE, SECOND, Duration, Instant
@@ -99,6 +99,8 @@ class SlotTask:
     is_turn: bool = False
     """Whether the task is a turn of a service, for which callers wait."""
     job: str = ""
+    is_part: bool = False
+    """Whether the task's job is known to have other tasks, here or on other nodes."""
     starts_by: Instant = NEVER
     """The latest start with which the task is expected to meet its deadline. Later, it is late."""
     loan: GpuLoan | None = None
@@ -282,6 +284,12 @@ class SlotSchedule[Key: Hashable]:
         self._late_from += by_ns
         for task in self._waiting.values():
             task.starts_by += by_ns
+
+    def give_up(self, key: Key) -> None:
+        """Let a waiting or running task count as late, because its job is expected to be."""
+        (self._running.get(key) or self._waiting[key]).starts_by = self._late_from = -NEVER
+        self.has_late_run |= key in self._running
+        self.changes += 1
 
     def mark_first(self, key: Key) -> None:
         """Mark a task as the first stage of a pipeline, so that earlier pipelines go before it."""
@@ -574,6 +582,10 @@ class SlotSchedule[Key: Hashable]:
                         return key
         return None
 
+    def is_overloaded(self, now: Instant) -> bool:
+        """Return whether several jobs wait, and serving them by age would miss a deadline."""
+        return self._only_job is None and self._plan_by_age(list(self._waiting), now) is None
+
     def stranded(self) -> list[tuple[Key, str]]:
         """Return the tasks that run on a sick GPU or cannot get their GPUs, each with a code."""
         sick = self.gpus.faults.keys()
@@ -722,12 +734,14 @@ class SlotSchedule[Key: Hashable]:
 
     def _worth_serving(self, keys: list[Key], now: Instant) -> list[Key]:
         """Return those of some waiting tasks that can all be in time, in their order."""
-        tasks = (self._waiting[key] for key in keys)
+        tasks = [self._waiting[key] for key in keys]
         demands = [
             Demand(t.priority, t.size, self._run_ns(t), t.starts_by - now, t.gpu_share * self.slots)
             for t in tasks
         ]
-        return [keys[index] for index in worth_serving(demands, self._plan(now), self.slots)]
+        wide = {task.job for task in tasks if task.is_part}
+        kept = {index for index, task in enumerate(tasks) if task.job in wide}
+        return [keys[index] for index in worth_serving(demands, self._plan(now), self.slots, kept)]
 
     def _run_ns(self, task: SlotTask) -> Duration:
         return int(task.work_ns / self.speed)
@@ -782,13 +796,3 @@ def displaced_by[Key: Hashable](task: SlotTask, waiting: Mapping[Key, SlotTask])
         return None
     # A pipeline stage goes last, because the other stages would wait for it.
     return min(reversed(tied), key=lambda key: tied[key].begins_at is not None)
-
-
-def left_ns(expected_ns: Duration, done_ns: Duration) -> Duration:
-    """Estimate the remaining time of a run that should take `expected_ns` and has run `done_ns`.
-
-    The estimate is pessimistic: never less than the mean of the two arguments. This offsets the
-    winner's curse. A coordinator picks the earliest of many bids, which is the one most likely to
-    be too optimistic.
-    """
-    return max(expected_ns - done_ns, (expected_ns + done_ns) // 2)

@@ -133,6 +133,8 @@ class ActiveJob:
     """The state of the job's reuse of earlier runs, or None if it reuses none."""
     has_met_full_store: bool = False
     """Whether any node has lacked room for the job, without which no row need be searched."""
+    is_given_up: bool = False
+    """Whether the job's holders serve it last, because one of them has no time for its part."""
 
     @classmethod
     def of(
@@ -410,6 +412,9 @@ class ActiveJob:
         """Put further offers off until the thin route to a node has room for them."""
         self.delay = Wait(Awaited.THIN_ROUTE, node, room_at)
         self.place_by(room_at)
+
+    def give_up(self) -> None:
+        self.is_given_up = True
 
     def on_queued(self) -> None:
         """Record that shards wait behind another job, which has failed to find a node as well."""

@@ -56,7 +56,9 @@ from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
 from meshd.scheduler.placement.request import Lot
 from protocols.errors import InputError
+from protocols.features import V12
 from protocols.job import (
+    GIVEN_UP,
     JOB_ENDED,
     UNLESS_BEGUN,
     Adopt,
@@ -261,6 +263,7 @@ class LeaseGrants:
             sources=holders.sources_for(self._context, lot, node, now),
             is_turn=job.name in self._store.service_turns or None,
             quiet_presence=job.watches[shard].quiet_presence,
+            is_given_up=(job.is_given_up and V12 in features) or None,
         )
         if self._cluster.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
             # The holder discards the shard before it leaves, however late the shard has started.
@@ -669,6 +672,27 @@ class LeaseGrants:
             return []
         sent = self.messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)
         return [sent, *self._end_lease(job, shard, row.holder, code, now)]
+
+    def give_up(self, job: ActiveJob, late: int, holder: NodeId, now: Instant) -> list[Effect]:
+        """Have all holders serve a job last, if it would fail with row `late` and has other shards.
+
+        The leases go on, so the job still completes if slots turn out to be free in time.
+        """
+        spec = job.row.spec
+        if job.is_given_up or job.gangs or spec.keep_going or len(spec.shards) == 1:
+            return []
+        is_unfinished = job.shards[late].phase in (Phase.OFFERED, Phase.HELD)
+        if not is_unfinished or len(job.copies[job.shard_of(late)]) > 1:
+            return []
+        if self._cluster.geometry.is_lattice and regions_of(spec.placement):
+            return []  # The holder may only be about to leave the region.
+        job.give_up()
+        effects: list[Effect] = [Note("job-given-up", {"job": job.name, "node": holder})]
+        leases = {row.holder: (number, row.epoch) for number, row in job.rows_held()}
+        for node, lease in leases.items():
+            if node and V12 in advertised_by(self._cluster, node):
+                effects.append(self.messenger.send(node, Release(job.name, *lease, GIVEN_UP), now))
+        return effects
 
     def end_warm_processes(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Tell the nodes that have run batches of a job with an initializer that it has ended."""

@@ -38,6 +38,7 @@ from protocols.job import (
     LogOutput,
     OutputsPublished,
     Overdue,
+    Overloaded,
     ResultStored,
     ResultUnavailable,
     ShardMessage,
@@ -95,6 +96,8 @@ class Leases:
             case Overdue(ran_ns=ran_ns):
                 job.on_running(shard, since=now - ran_ns - self._loads.trip_ns(source, now))
                 return []
+            case Overloaded():
+                return self.grants.give_up(job, shard, source, now)
             case LogOutput():
                 return self._on_log(job, source, message, now)
             case CheckpointSaved():
@@ -103,15 +106,20 @@ class Leases:
                 told = self.grants.tell_rule(job, shard, message.code, now, message.wall_ns)
                 return [*told, *self._on_finished(job, message, now)]
             case OutputsPublished():
-                if not self.deliveries.awaits_publication(job, shard):
-                    return []
-                if message.code != "ok":
-                    return self.setbacks.on_unpublished(job, message, now)
-                return self.deliveries.on_published(job, source, message, now)
+                return self._on_published(job, source, message, now)
             case ResultStored() | ResultUnavailable():
                 return self._on_sink_message(job, message, now)
             case _:
                 assert_never(message)
+
+    def _on_published(
+        self, job: ActiveJob, source: NodeId, message: OutputsPublished, now: Instant
+    ) -> list[Effect]:
+        if not self.deliveries.awaits_publication(job, message.shard):
+            return []
+        if message.code != "ok":
+            return self.setbacks.on_unpublished(job, message, now)
+        return self.deliveries.on_published(job, source, message, now)
 
     def _on_sink_message(
         self, job: ActiveJob, message: ResultStored | ResultUnavailable, now: Instant

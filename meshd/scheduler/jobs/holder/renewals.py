@@ -32,6 +32,13 @@ def renewal_ns(offer: Offer) -> Duration:
     return max(RENEWAL_GAP_MIN_NS, offer.lease_ns // RENEWALS_A_LEASE)
 
 
+RELEASED_TRIPS = 4
+"""Number of one-way trips between the end of a shard and the arrival of its release.
+
+They are the report, the request for the output, the output, and the release.
+"""
+
+
 class Renewals:
     """Decides when a holder renews its leases, and with whom.
 

@@ -49,9 +49,10 @@ from meshd.scheduler.jobs.holder.held_shard import (
     with_own_wheels,
 )
 from meshd.scheduler.jobs.holder.overdue import OverdueRuns
+from meshd.scheduler.jobs.holder.overload_watch import OverloadWatch
 from meshd.scheduler.jobs.holder.preemption import Preemption
 from meshd.scheduler.jobs.holder.recalls import Recalls
-from meshd.scheduler.jobs.holder.renewals import RENEWAL_GAP_MIN_NS, Renewals
+from meshd.scheduler.jobs.holder.renewals import RELEASED_TRIPS, RENEWAL_GAP_MIN_NS, Renewals
 from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
 from meshd.scheduler.jobs.holder.stopped_runs import StoppedRuns
@@ -75,6 +76,7 @@ from meshd.scheduler.power.supply import PowerSupply
 from protocols.fixed_texts import begins_tail, describe_faulty_blob
 from protocols.job import (
     DISPLACED,
+    GIVEN_UP,
     JOB_END_CODES,
     PREEMPTED,
     UNLESS_BEGUN,
@@ -100,12 +102,6 @@ from protocols.types import Cid, Duration, Instant, JobId, NodeId
 SAVED_MAX = 2
 """Number of a running shard's checkpoints kept, so that one can be fetched as the next is saved."""
 
-RELEASED_TRIPS = 4
-"""Number of one-way trips between the end of a shard and the arrival of its release.
-
-They are the report, the request for the output, the output, and the release.
-"""
-
 
 class ShardRunner:
     """Accepts, queues and runs shards within the node's slots, and publishes the node's load.
@@ -130,7 +126,6 @@ class ShardRunner:
     ) -> None:
         me = self._me = context.me
         pace = context.cluster.pace
-        self._directory = context.cluster.directory
         self._forecast_end = forecast_end
         self._features = partial(advertised_by, context.cluster, me)
         self._cluster = context.cluster
@@ -163,6 +158,7 @@ class ShardRunner:
         self.renewals = Renewals(me, context.cluster.directory, gaps, context.cluster.pace)
         self._preemption = Preemption(self.held, self.schedule, self.supply, self.renewals, pace)
         self._overdue = OverdueRuns(self.held, self._messenger, self.renewals, pace)
+        self._overload = OverloadWatch(self.held, self.schedule, self._messenger, gaps, context)
         self._reports = ShardReports(context, self._messenger, self.renewals, receipts)
         self._start_idle(pace)
 
@@ -257,6 +253,7 @@ class ShardRunner:
         if decline := untimely_decline(offer, run_ns, task.gpu_share, self.supply, outage, now):
             return [self._messenger.send(scheduler, decline, now)]
         task.job = offer.job
+        task.is_part = offer.shard > 0
         task.starts_by = latest_start(offer, run_ns, trip_ns)
         is_in_batch = expected_ns <= BATCH_NS and self._has_queued(offer.job)
         shard = self._hold(scheduler, with_own_wheels(offer, self._features), task, now)
@@ -347,6 +344,9 @@ class ShardRunner:
         """
         if release.code == WARM_JOB_ENDED:
             return [StopShard(warm_job(release.job, scheduler))]
+        if release.code == GIVEN_UP:
+            self._overload.give_up(scheduler, release.job)
+            return self._start(now)
         held = len(self.held)
         effects: list[Effect] = []
         for shard, epoch in ((release.shard, release.epoch), *(release.more or ())):
@@ -679,7 +679,7 @@ class ShardRunner:
         for lease in self.schedule.start(now, lambda lease: self._affords(lease, now, unpowered)):
             effects += self._run(self.held[lease], now)
         returned = (unpowered and self._give_back_late(unpowered, now)) or self._preempt(now)
-        return [*effects, *returned, *self._start(now)] if returned else effects
+        return effects + ([*returned, *self._start(now)] if returned else self._overload.check(now))
 
     def queued_behind(self, run: str) -> Iterator[RunShard]:
         """Yield the shards of a run's job that wait only for a slot. This changes nothing."""

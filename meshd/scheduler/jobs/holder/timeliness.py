@@ -6,6 +6,7 @@ from functools import cache
 from meshd.cluster.outages import Outages
 from meshd.cluster.tolerances import PLACEMENT
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease, RunState, is_piped
+from meshd.scheduler.placement.slots import NEVER
 from meshd.scheduler.power.forecast import UNFORESEEN_NS
 from meshd.scheduler.power.supply import PowerSupply
 from protocols.job import Decline, Offer
@@ -26,8 +27,10 @@ def latest_start(offer: Offer, run_ns: Duration, trip_ns: Duration) -> Instant:
     """Return the latest start with which a shard's result is expected before its job's deadline.
 
     A delay that is a gap says nothing about the result's, so it is left out. An executor's worker
-    has no result, and may start at any time.
+    has no result, and may start at any time. A shard of a job that was given up is always late.
     """
+    if offer.is_given_up:
+        return -NEVER
     if is_piped(offer):
         return offer.ends_at
     return_ns = 0 if PLACEMENT.is_gap(trip_ns) else RESULT_TRIPS * trip_ns
