@@ -129,10 +129,6 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     Add `:cone`, as in `odc:cone`, for eclipses with a penumbra.
     """
-    array_w: Amount | UnsetType = UNSET
-    """Power of the solar array in full sunlight, in place of that of `craft`."""
-    gpu_each_w: Amount | UnsetType = UNSET
-    """Power of each of the `gpus`. Their sum replaces the `gpu_w` of `craft`, in `work_w` too."""
     start_charge: Annotated[float, Meta(ge=0, le=1)] | UnsetType = UNSET
     """State of charge of every battery at the start, from 0 to 1. Default: that of an idle
     satellite at its place in its orbit.
@@ -223,6 +219,10 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Number of GPUs that a satellite has (heap driver only). By default it has none."""
     gpu_memory_mb: GpuMemory | UnsetType = UNSET
     """Memory of each GPU, in mebibytes. Default: 81,920."""
+    array_w: Amount | UnsetType = UNSET
+    """Power of the solar array in full sunlight, in place of that of `craft`."""
+    gpu_each_w: Amount | UnsetType = UNSET
+    """Power of each of the `gpus`. Their sum replaces the `gpu_w` of `craft`, in `work_w` too."""
 
     @property
     def certificate_lifetime_ns(self) -> Duration:
