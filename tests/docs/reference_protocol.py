@@ -34,6 +34,7 @@ SECTIONS = {
     "health": "Health reports",
     "jobspec": "Job specifications",
     "job": "Jobs",
+    "delays": "Delays of shards",
     "receipt": "Work receipts",
     "gpus": "Use of GPUs",
     "sketch": "Sketches",

@@ -233,7 +233,7 @@ class ScenarioRunner:
         if isinstance(action, Send | Ping):
             sent = self.mesh.recorder.sent[PacketId(name)]
             self.bounds.watch(sent, parse_duration(action.lifetime))
-        if not (isinstance(action, UNLOGGED_ACTIONS) or getattr(action, "table", "")):
+        if not (isinstance(action, UNLOGGED_ACTIONS) or getattr(action, "table", None)):
             nodes = action.on if isinstance(action, Standing) else nodes
             nodes = action.source if isinstance(action, PublishSky) else nodes
             what = str(type(action).__struct_config__.tag)

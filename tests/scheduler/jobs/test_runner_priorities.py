@@ -17,6 +17,7 @@ from meshd.core import (
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.placement.queue_room import QUEUE_MAX
+from protocols.delays import Overdue
 from protocols.job import (
     DISPLACED,
     PREEMPTED,
@@ -31,7 +32,6 @@ from protocols.job import (
     InputsReady,
     LogOutput,
     Offer,
-    Overdue,
     PassedFiles,
     Probe,
     Release,

@@ -19,15 +19,8 @@ from meshd.scheduler.jobs.holder import admission as limits
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.holder.bidder import NO_WORK
 from meshd.scheduler.placement.queue_room import QUEUE_MAX
-from protocols.job import (
-    Accept,
-    Decline,
-    Finished,
-    Leased,
-    Overdue,
-    Release,
-    Renew,
-)
+from protocols.delays import Overdue
+from protocols.job import Accept, Decline, Finished, Leased, Release, Renew
 from protocols.types import MILLISECOND, SECOND, JobId
 from tests.node.machines import lone_context, new_runner
 from tests.scheduler.jobs.runner_harness import (

@@ -10,8 +10,9 @@ from sim.cli import app
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile, parse_scenario
 from sim.sweep.sizing.grid import grid_of
+from tests import outside_data
 
-AZURE = Path(__file__).parents[4] / "shared/data/azure/code.csv"
+AZURE = outside_data.path("data/azure/code.csv")
 """Azure's public trace of requests to a language model for code, if it lies beside the checkout."""
 
 FLEET = """

@@ -89,6 +89,7 @@ from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES, TransferCosts
 from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.scout import Scout
 from protocols.children import ChildReport
+from protocols.delays import Overdue
 from protocols.job import (
     JOB_END_CODES,
     JOB_ENDED,
@@ -98,7 +99,6 @@ from protocols.job import (
     Finished,
     Leased,
     LogOutput,
-    Overdue,
     Renew,
     ResultStored,
     ResultUnavailable,

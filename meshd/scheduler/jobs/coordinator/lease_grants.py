@@ -265,9 +265,10 @@ class LeaseGrants:
             quiet_presence=job.watches[shard].quiet_presence,
             is_given_up=(job.is_given_up and V12 in features) or None,
         )
-        if self._cluster.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
+        if self._ends_with_stay(job):
             # The holder discards the shard before it leaves, however late the shard has started.
             site = self._cluster.directory.site(node)
+            regions = regions_of(job.row.spec.placement)
             leaves_at = self._cluster.geometry.stays_until(site, regions, now, job.deadline)
             offer = replace(offer, ends_at=leaves_at)
         if holder := job.spec_of(shard).held_by:
@@ -673,6 +674,10 @@ class LeaseGrants:
         sent = self.messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)
         return [sent, *self._end_lease(job, shard, row.holder, code, now)]
 
+    def _ends_with_stay(self, job: ActiveJob) -> bool:
+        """Return whether a job's offers last only as long as their nodes stay in its regions."""
+        return self._cluster.geometry.is_lattice and bool(regions_of(job.row.spec.placement))
+
     def give_up(self, job: ActiveJob, late: int, holder: NodeId, now: Instant) -> list[Effect]:
         """Have all holders serve a job last, if it would fail with row `late` and has other shards.
 
@@ -684,7 +689,7 @@ class LeaseGrants:
         is_unfinished = job.shards[late].phase in (Phase.OFFERED, Phase.HELD)
         if not is_unfinished or len(job.copies[job.shard_of(late)]) > 1:
             return []
-        if self._cluster.geometry.is_lattice and regions_of(spec.placement):
+        if self._ends_with_stay(job):
             return []  # The holder may only be about to leave the region.
         job.give_up()
         effects: list[Effect] = [Note("job-given-up", {"job": job.name, "node": holder})]

@@ -29,6 +29,7 @@ from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
 from meshd.scheduler.zones.scout import Scout
 from protocols.bounds import SHARDS_MAX
+from protocols.delays import Overdue, Overloaded
 from protocols.job import (
     STILL_FETCHING,
     Accept,
@@ -37,8 +38,6 @@ from protocols.job import (
     Finished,
     LogOutput,
     OutputsPublished,
-    Overdue,
-    Overloaded,
     ResultStored,
     ResultUnavailable,
     ShardMessage,

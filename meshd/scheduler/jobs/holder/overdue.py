@@ -12,7 +12,7 @@ from meshd.core import Effect
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.holder.renewals import Renewals
 from meshd.scheduler.placement.messenger import JobMessenger
-from protocols.job import Overdue
+from protocols.delays import Overdue
 from protocols.types import SECOND, Duration, Instant
 
 OVERDUE_FACTOR = 1.5

@@ -15,8 +15,8 @@ from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.slot_plan import SlotPlan
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
+from protocols.delays import Overloaded
 from protocols.features import V12
-from protocols.job import Overloaded
 from protocols.types import Instant, JobId, NodeId
 
 WAIT_MARGIN = 0.4
@@ -98,7 +98,8 @@ def _owner_of(task: SlotTask) -> Hashable:
 
 def _in_fair_order(tasks: Mapping[Lease, SlotTask]) -> list[Lease]:
     """Return the order of weighted fair queueing, with each user's tasks by their deadlines."""
-    users = Counter(tenant for tenant, _ in {(task.tenant, task.user) for task in tasks.values()})
+    owners = dict.fromkeys((task.tenant, task.user) for task in tasks.values())
+    users = Counter(tenant for tenant, _ in owners)
     served: dict[Hashable, float] = {}
     ranks = {}
     for lease, task in sorted(tasks.items(), key=lambda each: each[1].starts_by + each[1].work_ns):

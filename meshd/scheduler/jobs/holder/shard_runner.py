@@ -227,11 +227,10 @@ class ShardRunner:
             trip_ns: The one-way delay to the coordinator.
         """
         lease = (offer.job, offer.shard, offer.epoch)
-        known = self.held.get(lease)
-        if known is not None and known.scheduler != scheduler:
-            return [self._messenger.send(scheduler, Decline(*lease, "job-id-taken"), now)]
-        if known is not None:
-            return [self._messenger.send(scheduler, Accept(*lease), now)]
+        if (known := self.held.get(lease)) is not None:
+            is_same = known.scheduler == scheduler
+            answer = Accept(*lease) if is_same else Decline(*lease, "job-id-taken")
+            return [self._messenger.send(scheduler, answer, now)]
         if offer.options and offer.options.beside:
             return self._on_beside(scheduler, offer, now)
         if offer.options and offer.options.recall:
