@@ -150,7 +150,7 @@ def search(question: Question, *options: str) -> Search:
         result = json.loads((out / "size.json").read_text())
     found = Search(result, usage.ru_utime + usage.ru_stime, estimates)
     progress = f"{found.answer} after {found.runs} runs and {found.cpu_s:.1f} CPU s"
-    print(question.name, *options, progress, *estimates, sep="; ", file=sys.stderr)
+    Console(stderr=True).print(f"{question.name}:", *options, progress, highlight=False)
     return found
 
 
