@@ -50,7 +50,7 @@ class Negotiation:
 
     @property
     def is_due(self) -> bool:
-        """Whether the next request asks for a pack, for which it must be for a single piece."""
+        """Whether the next request asks for a pack. One that offers bases names a single piece."""
         return self.stage is PackStage.ASKING and self.offset is None
 
     def terms_at(self, offset: int) -> PackTerms | None:
