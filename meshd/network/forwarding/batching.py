@@ -153,7 +153,7 @@ class PayloadBatcher:
         if not has_reason or plain_bytes > SMALL_BYTES or not self._may_wait(offer):
             # A chunk of a log must not overtake a smaller one, nor a report its pushed blobs.
             waiting = self._batches[lane].offers if lane in self._batches else ()
-            is_behind = any(thin_ns or each.port == offer.port for each in waiting)
+            is_behind = waiting and (thin_ns or offer.port in [each.port for each in waiting])
             return [self._pack(lane, now), offer] if is_behind else [offer]
         if self._expires_apart(offer, lane, now):
             return [self._pack(lane, now), *self.add(offer, held_count, now)]

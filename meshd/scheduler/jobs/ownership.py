@@ -41,7 +41,7 @@ class Ownership:
             recorded: The owner that was stored with the work, for a home that has been forgotten.
         """
         trust = self._trust
-        if not trusts_others(trust.policy):
+        if not (trust.policy.operators[1:] and trusts_others(trust.policy)):
             return None
         certificate = trust.certificates.get(home or self._me)
         return self._trust.identity_of(
@@ -59,6 +59,8 @@ class Ownership:
             nodes: The work's home, and then the nodes that have named the party or get the request.
         """
         own = self._trust.operator_of(self._me) or ""
+        if not self._trust.policy.operators[1:]:
+            return f"{own}//{party or ''}"
         owner, *others = (self.owner(node) or own for node in nodes)
         return "/".join([owner, ",".join(sorted(set(others) - {owner})), party or ""])
 

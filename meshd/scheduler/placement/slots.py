@@ -183,7 +183,7 @@ class SlotSchedule[Key: Hashable]:
         """The tasks that have been removed but still occupy their room, by the caller's names."""
         self._late_from = NEVER
         """A time until which no waiting task is late."""
-        self._only_job: str | None = None
+        self.only_job: str | None = None
         """The job of all tasks since the queue was last empty, or None if there were several."""
         self.has_late_run = False
         """Whether `late_victim` may find a task that has started late."""
@@ -238,10 +238,10 @@ class SlotSchedule[Key: Hashable]:
         if task.loan:  # This is dominant resource fairness.
             task.weight = max(task.weight, task.gpu_share * self.slots)
         if not self._waiting:
-            self._only_job = task.job
+            self.only_job = task.job
             self._late_from = NEVER
-        elif task.job != self._only_job:
-            self._only_job = None
+        elif task.job != self.only_job:
+            self.only_job = None
         if task.starts_by < self._late_from:
             self._late_from = task.starts_by
         self._waiting[key] = task
@@ -344,7 +344,7 @@ class SlotSchedule[Key: Hashable]:
         if not self.room.slots:
             return
         ready = [key for key, task in self._waiting.items() if task.ready]
-        if self._only_job is None and len(ready) > 1 and self._plan_by_age(ready, now) is None:
+        if self.only_job is None and len(ready) > 1 and self._plan_by_age(ready, now) is None:
             ready = list(dict.fromkeys([*self._worth_serving(ready, now), *ready]))
         head = None
         earmark = NO_EARMARK
@@ -584,7 +584,7 @@ class SlotSchedule[Key: Hashable]:
 
     def is_overloaded(self, now: Instant) -> bool:
         """Return whether several jobs wait, and serving them by age would miss a deadline."""
-        return self._only_job is None and self._plan_by_age(list(self._waiting), now) is None
+        return self.only_job is None and self._plan_by_age(list(self._waiting), now) is None
 
     def stranded(self) -> list[tuple[Key, str]]:
         """Return the tasks that run on a sick GPU or cannot get their GPUs, each with a code."""
@@ -723,7 +723,7 @@ class SlotSchedule[Key: Hashable]:
         plan.place_all([(task.size, int(task.work_ns / speed)) for task in tasks])
         # No order saves a single job, and its estimates may be too high.
         last_ns = plan.gpus_at_ns if plan.gpus_at_ns > plan.at_ns else plan.at_ns
-        if self._only_job is not None or now + last_ns <= self._late_from:
+        if self.only_job is not None or now + last_ns <= self._late_from:
             return plan
         plan = self._plan(now, victims)
         for task in tasks:

@@ -51,14 +51,14 @@ class PackRequester:
         self._queues = queues
         self._requests = requests
         self.speeds = SourceSpeeds(context.me, context.router)
-        self._blob_of: dict[Cid, Cid] = {}
+        self.blob_of: dict[Cid, Cid] = {}
         """The blob that each pack is downloaded for. An entry may outlast its fetch."""
         self.saved_bytes = 0
 
     def fetch_of(self, name: Cid) -> BlobFetch | None:
         """Return the fetch that is downloading a blob or a pack."""
         fetches = self._queues.fetches
-        fetch = fetches.get(name) or fetches.get(self._blob_of.get(name, name))
+        fetch = fetches.get(name) or fetches.get(self.blob_of.get(name, name))
         return fetch if fetch is not None and fetch.name == name else None
 
     def prepare(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
@@ -128,8 +128,8 @@ class PackRequester:
         again.negotiation.pack = packed.cid
         again.negotiation.packing = packing
         again.byte_hops = fetch.byte_hops
-        self._blob_of = {pack: cid for pack, cid in self._blob_of.items() if self.fetch_of(pack)}
-        self._blob_of[packed.cid] = fetch.cid
+        self.blob_of = {pack: cid for pack, cid in self.blob_of.items() if self.fetch_of(pack)}
+        self.blob_of[packed.cid] = fetch.cid
         return [CloseBlob(fetch.cid, keep=True), WriteBlob(packed.cid, 0, packed.data, packed.size)]
 
     def on_pack_stored(self, fetch: BlobFetch, size: int) -> list[Effect]:
@@ -155,7 +155,7 @@ class PackRequester:
 
     def fall_back(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         """Discard any pack, and fetch the blob as it is from the same source."""
-        effects = self._discard(fetch.negotiation.pack)
+        effects = self._pins.discard(fetch.name) if fetch.negotiation.pack else []
         negotiation = Negotiation(fetch.negotiation.tenant, PackStage.DECLINED)
         self._queues.restart(fetch, now).negotiation = negotiation
         return effects
@@ -163,12 +163,9 @@ class PackRequester:
     def on_fetched(self, fetch: BlobFetch, size: int) -> list[Effect]:
         """Discard the pack of a blob that has arrived, and record the blob as a base."""
         negotiation = fetch.negotiation
-        effects = self._discard(negotiation.pack)
+        effects = self._pins.discard(negotiation.pack) if negotiation.pack else []
         if negotiation.stage is PackStage.UNPACKING:
             self.saved_bytes += max(0, size - fetch.received_bytes)
         if negotiation.tenant and size >= BASE_BYTES_MIN:
             effects.append(KeepAsBase(fetch.cid, negotiation.tenant, self._position_of(fetch.cid)))
         return effects
-
-    def _discard(self, pack: Cid | None) -> list[Effect]:
-        return [] if pack is None else self._pins.discard(pack)

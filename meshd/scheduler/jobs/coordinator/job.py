@@ -466,7 +466,7 @@ class ActiveJob:
 
     def spec_of(self, number: int) -> ShardSpec:
         """Return the specification of the shard that row `number` runs."""
-        return self.row.spec.shards[self.shard_of(number)]
+        return self.row.spec.shards[self.shard_of(number) if self.row.copies else number]
 
     @property
     def next_run_ns(self) -> Duration:

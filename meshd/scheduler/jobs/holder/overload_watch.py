@@ -57,6 +57,8 @@ class OverloadWatch:
 
     def check(self, now: Instant) -> list[Effect]:
         """Return the reports that are due. None waits in a gap, as it would then be out of date."""
+        if not (self._reported or self._overloading or self._schedule.only_job is None):
+            return []
         effects: list[Effect] = []
         _, waiting = self._schedule.view()
         if self._reported or self._overloading:
