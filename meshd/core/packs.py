@@ -75,3 +75,8 @@ class UnpackBlob:
     def size(self) -> int:
         """The size of the blob."""
         return self.packing.size
+
+
+def repeats_pattern(data: bytes) -> bool:
+    """Return whether data repeats eight bytes, as all that a simulator makes up does."""
+    return data.startswith(data[8:])

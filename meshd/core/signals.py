@@ -295,6 +295,8 @@ class BlobWanted:
 
     Only the blobs of the same tenant serve as its bases, so that party must be allowed to read all.
     """
+    position: int | UnsetType = UNSET
+    """The blob's position among the parts of its file, if its owner holds them one at a time."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from meshd.core import BlobPacked, BlobRejected, BlobStored, Event, PackBlob, UnpackBlob
 from meshd.network.blobs.disk_effects import perform_disk_effects
-from meshd.network.blobs.packs.work import PACKING_BPS, saving_min_at
+from meshd.network.blobs.packs.work import PACKING_BPS, share_max_at
 from protocols.errors import MeshError
 from protocols.pack import Packing
 from protocols.types import SECOND, Cid, Instant
@@ -77,7 +77,7 @@ class SimulatedPacks:
     def _is_repaid(self, effect: PackBlob | UnpackBlob) -> bool:
         if isinstance(effect, UnpackBlob):
             return True
-        return 1 / self.ratios[effect.cid] <= 1 - saving_min_at(effect.rate_bps)
+        return 1 / self.ratios[effect.cid] <= share_max_at(effect.rate_bps)
 
     def _modelled(self, effect: PackBlob | UnpackBlob, store: MemoryBlobStore) -> list[Event]:
         if isinstance(effect, UnpackBlob):

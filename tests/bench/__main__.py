@@ -45,6 +45,7 @@ from tests.bench import (
     planet,
     programs,
     quiet,
+    release_times,
     releases,
     reruns,
     resident_day,
@@ -152,7 +153,7 @@ COMPARISONS: dict[str, Callable[[Console], None]] = {
     "local-links": local_links.compare,
     "local-releases": local_start.compare,
     "transfer-releases": transfer_cost.compare,
-    "bytes-releases": transfers.compare,
+    "bytes-releases": release_times.show,
 }
 """Subjects that look for regressions since the latest release.
 

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from operator import sub
 from pathlib import Path
-from statistics import median
 from typing import NamedTuple
 
 from rich.console import Console
@@ -16,10 +15,8 @@ from rich.table import Table
 
 from meshd.host.adapters.terminal import working
 from tests.bench.line import Line, line
-from tests.bench.measure import ROOT
 from tests.bench.simulated_transfers import side_by_side, simulated_s
 from tests.bench.slow_link import plain_copy_s, slow_address
-from tests.released.mixed_mesh import LATEST, released_tree
 
 LINKS = ((1, 40, 2_000_000), (50, 40, 75_000_000), (100, 150, 200_000_000))
 """The single-link cases, each as (rate in Mb/s, round-trip time in ms, blob size in bytes)."""
@@ -32,9 +29,6 @@ PATHS_BYTES = 60_000_000
 
 SIMULATED_BYTES = 300_000_000
 """Size of the simulated file, which has two parts. Nodes hash and authenticate every byte of it."""
-
-TURNS = 7
-"""Number of transfers of each kind that each release makes in the comparison of times."""
 
 
 class Fetch(NamedTuple):
@@ -75,7 +69,7 @@ def slowly_joined(
 
 
 @contextmanager
-def _slow_pair(mbps: float, rtt_ms: float, tree: Path | None = None) -> Iterator[Line]:
+def slow_pair(mbps: float, rtt_ms: float, tree: Path | None = None) -> Iterator[Line]:
     """Run two daemons that are joined by an emulated slow link."""
     with tempfile.TemporaryDirectory() as folder, line(Path(folder), 1, tree=tree) as mesh:
         mesh.start(1)
@@ -85,7 +79,7 @@ def _slow_pair(mbps: float, rtt_ms: float, tree: Path | None = None) -> Iterator
 
 def over_slow_link(size: int, mbps: float, rtt_ms: float) -> Fetch:
     """Measure the fetch of a blob between two daemons over an emulated slow link."""
-    with _slow_pair(mbps, rtt_ms) as mesh:
+    with slow_pair(mbps, rtt_ms) as mesh:
         return timed_fetch(mesh, 1, os.urandom(size))
 
 
@@ -94,7 +88,7 @@ def pings_beside_fetch(tree: Path, size: int, mbps: float | None) -> list[float]
     round_trips: list[float] = []
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        pair = _slow_pair(mbps, 40, tree) if mbps else line(folder, 2, tree=tree)
+        pair = slow_pair(mbps, 40, tree) if mbps else line(folder, 2, tree=tree)
         mesh = stack.enter_context(pair)
         cid = mesh.client(0).put_blob(os.urandom(size))
         fetch = stack.enter_context(ThreadPoolExecutor(1)).submit(_fetch, mesh, 1, cid)
@@ -140,29 +134,4 @@ def show(console: Console) -> None:
         worlds = (side_by_side([100] * count, 10) for count in (1, 3))
         one_s, three_s = (simulated_s(world, SIMULATED_BYTES) for world in worlds)
         add_row(what, Fetch(three_s, 0.0), "one path", one_s)
-    console.print(table)
-
-
-def compare(console: Console) -> None:
-    """Print the time of transfers that compression cannot help, beside the latest release."""
-    trees = {f"release {LATEST}": released_tree(LATEST), "this commit": ROOT}
-    text = b"".join(page.read_bytes() for page in ROOT.glob("docs/**/*.md")) * 200
-    cases = (
-        ("30 MB of random bytes at 50 Mb/s", 50, lambda: os.urandom(30 * 10**6)),
-        ("200 MB of random bytes on loopback", None, lambda: os.urandom(200 * 10**6)),
-        ("200 MB of text on loopback", None, lambda: os.urandom(8) + text[: 200 * 10**6]),
-    )
-    table = Table(f"median of {TURNS} fetches", *trees, "ratio", box=None)
-    for what, mbps, make_data in cases:
-        with working(what), ExitStack() as stack:
-            times: dict[Line, list[float]] = {}
-            for tree in trees.values():
-                folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-                pair = _slow_pair(mbps, 40, tree) if mbps else line(folder, 2, tree=tree)
-                times[stack.enter_context(pair)] = []
-            for turn in range(TURNS):
-                for mesh in reversed(times) if turn % 2 else times:
-                    times[mesh].append(timed_fetch(mesh, 1, make_data()).seconds)
-        theirs_s, ours_s = map(median, times.values())
-        table.add_row(what, f"{theirs_s:.2f} s", f"{ours_s:.2f} s", f"{ours_s / theirs_s:.3f}")
     console.print(table)

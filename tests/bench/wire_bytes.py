@@ -124,7 +124,7 @@ def _project(folder: Path, comment: str = "") -> Path:
     return folder
 
 
-def _tar(folder: Path) -> bytes:
+def tar_of_folder(folder: Path) -> bytes:
     files = sorted(path for path in folder.rglob("*") if path.is_file())
     members = (image_builder.file(str(p.relative_to(folder)), p.read_bytes()) for p in files)
     return image_builder.tar_of(*members)
@@ -136,6 +136,20 @@ class _GzipLayer(image_builder.BuiltLayer):
     @property
     def data(self) -> bytes:
         return gzip.compress(self.tar, 6, mtime=0)
+
+
+def image_with(tar: bytes, path: Path) -> Path:
+    """Write an image that has BusyBox and one further layer, which has gzip."""
+    layers = image_builder.busybox_layer(), _GzipLayer(tar)
+    return image_builder.write_archive(path, image_builder.Image(layers))
+
+
+def downloaded_wheels(inputs: Path, name: str) -> list[Path]:
+    """Download the two versions of a package in `WHEELS`."""
+    pip = sys.executable, "-m", "pip", "download", "-qq", "--no-deps", "--only-binary=:all:"
+    for version in WHEELS[name]:
+        _output(*pip, "-d", inputs / name / version, f"{name}=={version}")
+    return [next((inputs / name / version).iterdir()) for version in WHEELS[name]]
 
 
 def _changed_lines(pair: Pair, inputs: Path) -> Iterator[Work]:
@@ -150,15 +164,14 @@ def _changed_lines(pair: Pair, inputs: Path) -> Iterator[Work]:
         until(lambda: wanted.items() <= pair.ground.resident("p")["nodes"][0].items(), 600)
 
     def image(layer: Path) -> None:
-        layers = image_builder.busybox_layer(), _GzipLayer(gzip.decompress(layer.read_bytes()))
-        archive = image_builder.write_archive(inputs / "image.tar", image_builder.Image(layers))
+        archive = image_with(gzip.decompress(layer.read_bytes()), inputs / "image.tar")
         pair.run("/bin/true", image=str(archive))
 
     old = _project(inputs / "old")
     yield Work("a job's folder, one line changed", job, _project(inputs / "a", "Job."), old)
     yield Work("the same in a resident program", resident, _project(inputs / "b", "Program."), old)
     for name, folder in (("old.gz", old), ("new.gz", _project(inputs / "c", "Image."))):
-        (inputs / name).write_bytes(_GzipLayer(_tar(folder)).data)
+        (inputs / name).write_bytes(_GzipLayer(tar_of_folder(folder)).data)
     yield Work("the same in an image's layer", image, inputs / "new.gz", inputs / "old.gz")
 
 
@@ -166,10 +179,7 @@ def _wheel(pair: Pair, inputs: Path, name: str) -> Work:
     def send(wheel: Path) -> None:
         pair.run("python", "-c", f"import {name.lower()}", requirements=[str(wheel)])
 
-    pip = sys.executable, "-m", "pip", "download", "-qq", "--no-deps", "--only-binary=:all:"
-    for version in WHEELS[name]:
-        _output(*pip, "-d", inputs / name / version, f"{name}=={version}")
-    old, new = (next((inputs / name / version).iterdir()) for version in WHEELS[name])
+    old, new = downloaded_wheels(inputs, name)
     return Work(f"the next wheel of {name}", send, new, old)
 
 
@@ -238,7 +248,7 @@ def _baselines(work: Work) -> tuple[int, int, int]:
         old, new, copy = (Path(folder, name) for name in ("old", "new", "copy"))
         for file, path in ((old, work.old), (new, work.new)):
             if path:
-                file.write_bytes(_tar(path) if path.is_dir() else path.read_bytes())
+                file.write_bytes(tar_of_folder(path) if path.is_dir() else path.read_bytes())
         if work.old:
             _output("cp", "-Rp", work.old, copy)
         source = ("-a", f"{work.new}/") if work.new.is_dir() else ("--ignore-times", work.new)

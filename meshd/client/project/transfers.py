@@ -14,7 +14,7 @@ from meshd.client.project.item import ItemPlan, Record
 from meshd.host.jobfiles.content import Content, ContentSpool
 from meshd.network.blobs.packs.matching import Matcher, Read
 from meshd.network.blobs.packs.segments import PackWriter
-from meshd.network.blobs.packs.work import bases_worth_searching, saving_min_at
+from meshd.network.blobs.packs.work import bases_worth_searching, share_max_at
 from protocols.errors import MeshError
 from protocols.pack import BASE_BYTES_MIN, PACKED_BPS_MAX
 from protocols.types import Cid
@@ -130,7 +130,7 @@ def _pack_sizes(
         is_large = blob.size > EXACT_BYTES_MAX
         writer = PackWriter(cid, blob.size, matcher, read, math.inf if is_large else rate_bps)
         share = writer.predicted_share()
-        if share > 1 - saving_min_at(rate_bps):
+        if share > share_max_at(rate_bps):
             yield blob.size
         elif is_large and share > SAMPLED_SHARE_MIN:
             yield round(share * blob.size)

@@ -33,7 +33,7 @@ from meshd.daemon.obstacles import obstacle_to
 from meshd.host.adapters.disk_space import blob_too_large
 from meshd.network.blobs.fetch import FetchProgress
 from protocols import cid as cids
-from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX
+from protocols.bounds import BLOB_BYTES_MAX, FILE_PARTS_MAX, PUSHED_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import SECOND, Cid, Duration, NodeId
 
@@ -55,6 +55,9 @@ RATE_S = 5.0
 STALL_S = 2.0
 """Time without data after which a fetch looks for the cause, and the interval between its looks."""
 
+PREPARED_MAX = 16
+"""Number of prepared files whose parts are known by their positions, which find their bases."""
+
 HELD_S = 600.0
 """Maximum time for which a fetched blob is protected from eviction so that the client can read it.
 
@@ -73,6 +76,8 @@ class BlobsApi:
         self._context = context
         self._driver = context.driver
         self._store = context.blobs
+        self._prepared: deque[list[Cid]] = deque(maxlen=PREPARED_MAX)
+        """The latest lists of blobs that have been prepared, such as the parts of a download."""
 
     def all(self) -> list[BlobInfo]:
         """List the stored blobs by CID. Those not marked `kept` may be evicted to make room."""
@@ -91,6 +96,8 @@ class BlobsApi:
             MeshError: "blob-too-large" or "store-full" if the blobs do not fit.
         """
         sizes = {cids.check(cid, InputError): size for cid, size in request.blobs.items()}
+        if len(sizes) > 1:
+            self._prepared.appendleft(list(sizes)[:FILE_PARTS_MAX])
         with self._store.until_posted():
             missing = await trio.to_thread.run_sync(self._store.prepare, sizes)
             for cid in sizes:
@@ -250,8 +257,9 @@ class BlobsApi:
         stall = _Stall(lambda: obstacle_to(self._context, source))
         with self._driver.subscribe(concerned) as subscription, holding(self._context, kind, [cid]):
             tenant = self._context.node.cluster.tenant_of(user, self._context.me, source)
-            wanted = BlobWanted(cid, source, FETCH_IDLE_TIMEOUT_NS, owner=kind, tenant=tenant)
-            self._driver.post(wanted)
+            position = next((parts.index(cid) for parts in self._prepared if cid in parts), 0)
+            wanted = partial(BlobWanted, cid, source, FETCH_IDLE_TIMEOUT_NS)
+            self._driver.post(wanted(owner=kind, tenant=tenant, position=position))
             is_stored = await self._is_intact(cid)
             if not is_stored and await self._has_resumed(cid):
                 # A fast fetch ends before the first periodic report, and its record goes with it.

@@ -22,6 +22,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 
 from meshd.core.blob_ledger import ENTRY_BYTES, PARTIALS_MAX, BlobEntry, BlobLedger
+from meshd.core.packs import repeats_pattern
 from meshd.core.ports import BlobUnreadable, StoreBlocked
 from meshd.core.storage import DAMAGED
 from meshd.host.adapters.atomic_file import fsync_path
@@ -174,7 +175,7 @@ class BlobStore:
 
     def is_modelled(self, cid: Cid) -> bool:
         head = self.read(cid, 0, 1_024, whole=False) if self.has_modelled_data else None
-        return head is not None and head.startswith(head[8:])
+        return head is not None and repeats_pattern(head)
 
     def has(self, cid: Cid) -> bool:
         return self._find(cid) is not None

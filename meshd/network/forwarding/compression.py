@@ -11,6 +11,7 @@ from typing import Any
 from meshd.base.resident_variables import SECRETS_VARIABLE
 from meshd.cluster.directory import Directory, LatticeDirectory
 from meshd.core import Effect, PayloadArrived, PayloadOffered
+from meshd.core.packs import repeats_pattern
 from meshd.core.refusals import refusal
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates
@@ -71,14 +72,6 @@ def may_compress(message: object) -> bool:
             return not message.spec.env
         case ResidentOrder(spec=spec) if spec is not None:
             return SECRETS_VARIABLE not in (spec.env or {})
-    return False
-
-
-def is_modelled(message: object) -> bool:
-    """Return whether a message's data repeats eight bytes, as all that a simulator makes up do."""
-    match message:
-        case Letter(body=data) | Chunk(data=data):
-            return data.startswith(data[8:])
     return False
 
 
@@ -164,4 +157,7 @@ class PayloadCompressor:
             message = CODECS[offer.port].decode(offer.payload)
         except ProtocolError:  # The destination reports it.
             return False
-        return may_compress(message) and not (self.has_modelled_data and is_modelled(message))
+        match message:
+            case Letter(body=data) | Chunk(data=data) if self.has_modelled_data:
+                return may_compress(message) and not repeats_pattern(data)
+        return may_compress(message)

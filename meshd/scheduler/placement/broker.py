@@ -492,6 +492,25 @@ class ResourceBroker:
                 heapq.heappush(heap, (each.booking.offer_at, each.shard, each))
         return due
 
+    def advance(
+        self, node: NodeId, shard: tuple[JobId, int], left_bytes: int, now: Instant
+    ) -> Booking | None:
+        """Return a shard's new booking, if its inputs end with the next `left_bytes` to its node.
+
+        The result is None unless that is sooner than was predicted.
+        """
+        me = self.transfer_costs.me
+        forecast = Forecast(me, me, self.transfer_costs.router, now)
+        ready_at = forecast.arrival(me, node, now, left_bytes)
+        booking = self._loads.booked_on(node).get(shard)
+        if booking is None or ready_at >= booking.ready_at:
+            return None
+        ends_at = ready_at + booking.ends_at - booking.ready_at
+        arrives_at = forecast.arrival(node, me, ends_at, booking.output_bytes)
+        booking = booking._replace(ready_at=ready_at, ends_at=ends_at, arrives_at=arrives_at)
+        self._loads.rebook(node, shard, booking)
+        return booking
+
     def advance_deferred(self, node: NodeId, saved_bytes: int, now: Instant) -> None:
         """Make as many of a node's deferred offers due as take the place of the saved bytes."""
         waiting = {each.node for heap in self._deferred.values() for _, _, each in heap}

@@ -171,6 +171,11 @@ class LoadTable:
         if node in self._reports.loads:
             self._reports.loads[node].sent[shard] = (now + self.trip_ns(node, now), estimate_ns)
 
+    def rebook(self, node: NodeId, shard: Hashable, booking: Booking) -> None:
+        """Replace the predicted times of a booked shard."""
+        self._bookings[node][shard] = booking
+        self.shared.replace(node, shard, booking)
+
     def on_output_made(self, node: NodeId, shard: Hashable, now: Instant) -> None:
         """Take a finished shard out of the node's last reports. Call this before `on_ended`."""
         booking = self._bookings.get(node, {}).get(shard)

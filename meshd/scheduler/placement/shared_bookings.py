@@ -46,6 +46,10 @@ class SharedBookings:
         self._own[node, shard] = booking
         self._has_news = True
 
+    def replace(self, node: NodeId, shard: Hashable, booking: Booking) -> None:
+        if (node, shard) in self._own:
+            self.add(node, shard, booking)
+
     def remove(self, node: NodeId, shard: Hashable) -> None:
         if booking := self._own.pop((node, shard), None):
             self._withdrawn_until = max(self._withdrawn_until, booking.ready_at)

@@ -124,6 +124,7 @@ def test_a_source_with_a_full_disk_sends_the_blob_as_it_is():
     cid = want(world, data)
     world.host("ground").blobs.full = True
     finish(world, cid, data)
+    assert world.medium.bytes_carried > len(data)
 
 
 def test_a_source_whose_packing_hangs_sends_the_blob_as_it_is(monkeypatch):

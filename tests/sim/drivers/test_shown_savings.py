@@ -9,11 +9,16 @@ import pytest
 
 from meshd.cli import project as commands
 from meshd.cli import status, transfer_progress
+from meshd.client import Job, Placement
 from meshd.client.download import BlobDownload
 from meshd.client.project.item import ItemPlan
 from meshd.client.project.transfers import estimate_transfers
 from meshd.host.jobfiles.content import Content
+from meshd.orbits.sky.timescale import parse_time
 from protocols.cid import cid_of
+from protocols.manifest import FilePart, encode_manifest
+from protocols.pack import BASES_MAX
+from protocols.types import SECOND
 from sim import Simulation
 
 RATE_BPS = 256_000
@@ -155,6 +160,37 @@ def test_an_old_version_that_the_daemon_lacks_is_named(listed_size):
         (estimate,) = estimate_transfers(mesh.client("ground")._client, item)
     assert estimate["bytes"] == 100_000
     assert "the old version is not at hand to compare with" in estimate["notes"]
+
+
+@pytest.mark.long
+def test_the_expected_start_of_a_job_follows_from_the_pack_of_its_file(project):
+    """The file takes 61 s as it is, and its pack a third of that."""
+    (project / "data/ships.csv").write_bytes(table(1, 100_000))
+    job = Job(command=["true"], files=["data"], placement=Placement(nodes=("sat",)), guardians=1)
+    with Simulation(cables(rate_bps=RATE_BPS), allow_commands=True) as mesh:
+        mesh.run_for("3m")
+        ground = mesh.client("ground")
+        name = ground.submit(job, folder=project)
+        mesh.run_for("5s")
+        expected = ground.job(name)["wait"]["expected_start"]
+        ground.wait(name)
+        started = ground.job(name)["ended_at"]
+    assert abs(parse_time(expected) - parse_time(started)) < 5 * SECOND
+
+
+@pytest.mark.long
+def test_each_part_of_a_download_finds_the_same_part_of_the_old_file():
+    """The file has more parts than a request offers bases."""
+    old = [random.Random(number).randbytes(20_000) for number in range(BASES_MAX + 4)]
+    with Simulation(cables(rate_bps=RATE_BPS)) as mesh:
+        mesh.run_for("3m")
+        sat = mesh.client("sat")._client
+        for parts in (old, [b"new" + part[3:] for part in old]):
+            listed = [FilePart(sat.put_blob(part), len(part)) for part in parts]
+            download = BlobDownload(mesh.client("ground")._client, "sat")
+            content = download.chunks(sat.put_blob(encode_manifest(listed)))
+            assert b"".join(content) == b"".join(parts)
+    assert download.facts["saved_bytes"] > 0.98 * sum(map(len, old))
 
 
 def test_the_jump_to_a_pack_is_not_shown_as_a_rate(monkeypatch):

@@ -28,6 +28,8 @@ class Negotiation:
 
     tenant: str = ""
     """The party for which the blob is fetched, or "" if it must have no bases."""
+    position: int = 0
+    """The position that the request for the blob has named, or 0 if it has named none."""
     stage: PackStage = PackStage.UNASKED
     terms: PackTerms | None = None
     bases: tuple[Cid, ...] = ()
@@ -52,6 +54,10 @@ class Negotiation:
     def is_due(self) -> bool:
         """Whether the next request asks for a pack. One that offers bases names a single piece."""
         return self.stage is PackStage.ASKING and self.offset is None
+
+    def anew(self, stage: PackStage = PackStage.UNASKED) -> Negotiation:
+        """Return a negotiation for the same blob that has no terms and no pack."""
+        return Negotiation(self.tenant, self.position, stage)
 
     def terms_at(self, offset: int) -> PackTerms | None:
         """Return the terms that a request for this offset carries, and remember that it does."""

@@ -7,7 +7,7 @@ from meshd.core import BlobPacked, BlobShrunk, PackBlob
 from meshd.network.blobs.pins import PinSet
 from protocols.blob import Pending, Want
 from protocols.bounds import PUSHED_BYTES_MAX
-from protocols.pack import PackTerms, Sized, base_tag
+from protocols.pack import Packing, PackTerms, Sized, base_tag
 from protocols.types import SECOND, Cid, Instant, NodeId
 
 BLOBS_MAX = 256
@@ -42,23 +42,26 @@ class PackProvider:
         self._running: dict[Cid, PackBlob] = {}
         self._waiting: dict[Cid, dict[NodeId, Want]] = {}
         self._answers: dict[Cid, dict[NodeId, _Answer]] = {}
+        self._receivers: dict[Cid, set[NodeId]] = {}
+        """The nodes that have begun to fetch each of the latest packs."""
         self._progress_at: Instant = 0
         self.is_enabled = True
         self.saved_bytes = 0
-        self._savings: list[BlobShrunk] = []
 
-    def take_savings(self) -> list[BlobShrunk]:
-        """Return and clear the notices of the packs that nodes have been given."""
-        savings = self._savings
-        self._savings = []
-        return savings
+    def on_given(self, peer: NodeId, pack: Cid, packing: Packing) -> list[BlobShrunk]:
+        """Count the saving of a pack that a node begins to fetch, unless it has asked before."""
+        receivers = self._receivers.get(pack, set())
+        if peer in receivers or len(receivers) >= PEERS_MAX:
+            return []
+        _keep(self._receivers, pack, receivers | {peer}, BLOBS_MAX)
+        saved_bytes = packing.size - self._pins.sizes.get(pack, packing.size)
+        self.saved_bytes += saved_bytes
+        return [BlobShrunk(packing.cid, peer, saved_bytes)]
 
     def keep_pinned(self, cid: Cid, now: Instant) -> None:
         """Restart the grace period of a requested blob if it is a pack, which nothing holds."""
-        if cid in self._pins and cid not in self._pins.holds:
-            answers = (each for by_peer in self._answers.values() for each in by_peer.values())
-            if any(each.outcome.pack == cid for each in answers):
-                self._pins.put(cid, now)
+        if cid in self._receivers and cid not in self._pins.holds:
+            self._pins.put(cid, now)
 
     def answer(
         self, peer: NodeId, want: Want, pace: Pace, now: Instant
@@ -112,16 +115,14 @@ class PackProvider:
         return None
 
     def _remember(self, peer: NodeId, answer: _Answer) -> None:
-        cid = answer.outcome.cid
-        pack = answer.outcome.pack
-        packing = answer.outcome.packing
-        answers = self._answers[cid] = self._answers.pop(cid, {})
-        if pack and packing and (peer not in answers or answers[peer].outcome.pack != pack):
-            saved_bytes = packing.size - self._pins.sizes.get(pack, packing.size)
-            self.saved_bytes += saved_bytes
-            self._savings.append(BlobShrunk(cid, peer, saved_bytes))
-        answers[peer] = answer
-        if len(answers) > PEERS_MAX:
-            del answers[next(iter(answers))]
-        if len(self._answers) > BLOBS_MAX:
-            del self._answers[next(iter(self._answers))]
+        answers = self._answers.get(answer.outcome.cid, {})
+        _keep(answers, peer, answer, PEERS_MAX)
+        _keep(self._answers, answer.outcome.cid, answers, BLOBS_MAX)
+
+
+def _keep[K, V](table: dict[K, V], key: K, value: V, count_max: int) -> None:
+    """Make an entry the latest of a table, and drop the earliest if there are too many."""
+    table.pop(key, None)
+    table[key] = value
+    if len(table) > count_max:
+        del table[next(iter(table))]

@@ -15,7 +15,7 @@ from meshd.core import (
     WriteBlob,
 )
 from meshd.network.blobs.fetch import BlobFetch
-from meshd.network.blobs.packs.negotiation import Negotiation, PackStage
+from meshd.network.blobs.packs.negotiation import PackStage
 from meshd.network.blobs.packs.speeds import SourceSpeeds
 from meshd.network.blobs.queues import FetchQueues
 from meshd.network.blobs.requests import PieceRequests
@@ -85,7 +85,7 @@ class PackRequester:
         if negotiation.stage is not PackStage.ASKING or not negotiation.tenant:
             return []
         negotiation.stage = PackStage.SEARCHING
-        return [FindBases(fetch.cid, negotiation.tenant, self._position_of(fetch.cid), size)]
+        return [FindBases(fetch.cid, negotiation.tenant, self._position_of(fetch), size)]
 
     def on_bases(self, fetch: BlobFetch, found: BasesFound, now: Instant) -> list[Effect]:
         """Offer the bases that the store has found, and repeat a request that lacked them."""
@@ -107,12 +107,14 @@ class PackRequester:
         round_trip_ns = 2 * delay_ns + self._queues.sources[fetch.source].window.wait_ns
         return SIZED_ROUND_TRIPS * (ROUND_TRIP_BYTES + rate_bps * round_trip_ns // (8 * SECOND))
 
-    def _position_of(self, cid: Cid) -> int:
+    def _position_of(self, fetch: BlobFetch) -> int:
         """Return a blob's position among those of its first owner, such as a part's in its file."""
+        if fetch.negotiation.position:
+            return fetch.negotiation.position
         holds = self._pins.holds
-        for kind, keys in holds.owners.get(cid, {}).items():
+        for kind, keys in holds.owners.get(fetch.cid, {}).items():
             with suppress(ValueError):
-                return holds.of_kind(kind)[next(iter(keys))].index(cid, 0, POSITION_MAX)
+                return holds.of_kind(kind)[next(iter(keys))].index(fetch.cid, 0, POSITION_MAX)
         return 0
 
     def on_packed(self, fetch: BlobFetch, packed: Packed, now: Instant) -> list[Effect]:
@@ -147,8 +149,9 @@ class PackRequester:
         setbacks = earlier.setbacks + (fetch.received_bytes <= earlier.furthest_bytes)
         if setbacks >= SETBACKS_MAX:
             return self.fall_back(fetch, now)
-        furthest_bytes = max(earlier.furthest_bytes, fetch.received_bytes)
-        negotiation = Negotiation(earlier.tenant, furthest_bytes=furthest_bytes, setbacks=setbacks)
+        negotiation = earlier.anew()
+        negotiation.furthest_bytes = max(earlier.furthest_bytes, fetch.received_bytes)
+        negotiation.setbacks = setbacks
         closed = CloseBlob(fetch.name, keep=True)
         self._queues.restart(fetch, now).negotiation = negotiation
         return [closed]
@@ -156,8 +159,7 @@ class PackRequester:
     def fall_back(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         """Discard any pack, and fetch the blob as it is from the same source."""
         effects = self._pins.discard(fetch.name) if fetch.negotiation.pack else []
-        negotiation = Negotiation(fetch.negotiation.tenant, PackStage.DECLINED)
-        self._queues.restart(fetch, now).negotiation = negotiation
+        self._queues.restart(fetch, now).negotiation = fetch.negotiation.anew(PackStage.DECLINED)
         return effects
 
     def on_fetched(self, fetch: BlobFetch, size: int) -> list[Effect]:
@@ -167,5 +169,5 @@ class PackRequester:
         if negotiation.stage is PackStage.UNPACKING:
             self.saved_bytes += max(0, size - fetch.received_bytes)
         if negotiation.tenant and size >= BASE_BYTES_MIN:
-            effects.append(KeepAsBase(fetch.cid, negotiation.tenant, self._position_of(fetch.cid)))
+            effects.append(KeepAsBase(fetch.cid, negotiation.tenant, self._position_of(fetch)))
         return effects

@@ -29,8 +29,8 @@ SAVING_MIN = 0.1
 PACKING_BPS = 200e6
 """Rate at which a modest CPU packs and then unpacks. A route near it requires a larger saving."""
 
-SEARCH_BPS = 240e6
-"""The rate of a route on which the search of one base as large as the blob takes 3% of its time."""
+SEARCH_BPS = 120e6
+"""The rate of a route on which searching a base as large as the blob takes 1.5% of its time."""
 
 SEARCHED_FACTOR = 6
 """Maximum total size of the searched bases, as a multiple of the blob's size."""
@@ -72,12 +72,12 @@ def _make_pack(request: PackBlob, size: int, store: BlobPort) -> list[Event]:
     read = partial(_read, store)
     with store.using(request.cid, *sizes):
         writer = PackWriter(request.cid, size, Matcher(sizes, read), read, request.rate_bps)
-        saving_min = saving_min_at(request.rate_bps)
+        share_max = share_max_at(request.rate_bps)
         share = writer.predicted_share()
-        if share > 1 - saving_min:
+        if share > share_max:
             return [BlobPacked(request.cid)]
         store.make_room(round(share * size))
-        pack, pack_size = store.put_stream(_at_most(writer, (1 - saving_min / 2) * size))
+        pack, pack_size = store.put_stream(_at_most(writer, (1 + share_max) / 2 * size))
     packing = Packing(request.cid, size, tuple(writer.bases))
     return [BlobStored(pack, pack_size), BlobPacked(request.cid, pack, packing)]
 
@@ -96,9 +96,9 @@ def _bases_to_search(request: PackBlob, size: int, store: BlobPort) -> dict[Cid,
     return bases_worth_searching(readable, size, request.rate_bps)
 
 
-def saving_min_at(rate_bps: float) -> float:
-    """Return the share of a blob that its pack must be predicted to save on a route."""
-    return max(SAVING_MIN, rate_bps / PACKING_BPS)
+def share_max_at(rate_bps: float) -> float:
+    """Return the largest predicted size of a pack that a route repays, as a share of its blob."""
+    return 1 - max(SAVING_MIN, rate_bps / PACKING_BPS)
 
 
 def bases_worth_searching(

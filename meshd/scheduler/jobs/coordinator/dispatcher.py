@@ -282,8 +282,19 @@ class ShardDispatcher:
         if neighbour := router.first_hop_to(shrunk.node, now):
             router.link_load.withdraw(neighbour, shrunk.saved_bytes, now)
         self._backlog.on_shrunk(shrunk.node, jobs, shrunk.saved_bytes)
+        self._advance_bookings(shrunk.node, now)
         self._broker.advance_deferred(shrunk.node, shrunk.saved_bytes, now)
         return self.offer_placed(now)
+
+    def _advance_bookings(self, node: NodeId, now: Instant) -> None:
+        """Predict anew when a node's shards start, from the bytes that have yet to be sent."""
+        left_bytes = 0
+        for inputs in self._backlog.bound_for(node):
+            left_bytes += inputs.size_bytes
+            job = self._store.running.get(inputs.job)
+            booking = self._broker.advance(node, (inputs.job, inputs.shard), left_bytes, now)
+            if job and booking:
+                job.watches[inputs.shard].booking = booking
 
     def _book_link(
         self, job: ActiveJob, placement: ShardPlacement, node: NodeId, now: Instant
@@ -300,8 +311,10 @@ class ShardDispatcher:
         neighbour = self._context.router.first_hop_to(node, now)
         if neighbour is None:
             return None
-        wait = job.watches[placement.shard].wait_for_link(now)
-        own = Inputs(size_bytes, job.row.spec.priority, job.user, wait, job.name, job.row.spec.name)
+        shard = placement.shard
+        wait = job.watches[shard].wait_for_link(now)
+        spec = job.row.spec
+        own = Inputs(size_bytes, spec.priority, job.user, wait, job.name, shard, spec.name)
         piece_ns = self._rates.blocking_ns(node, now)
         used_ns = self._waits.queue.shares.used_ns
 

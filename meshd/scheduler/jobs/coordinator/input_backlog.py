@@ -45,6 +45,7 @@ class Inputs:
     user: str
     wait: LinkWait
     job: JobId
+    shard: int
     job_name: str
     compressed_share: float = 1.0
     """The share of the inputs that their packs leave. It is 1 until a pack is known."""
@@ -105,10 +106,13 @@ class InputBacklog:
         else:
             del link.inputs[node]
 
+    def bound_for(self, node: NodeId) -> list[Inputs]:
+        """Return the inputs that a node has yet to fetch, in the order in which they are sent."""
+        return [each for link in self._links.values() for each in link.inputs.get(node, ())]
+
     def on_shrunk(self, node: NodeId, jobs: Container[object], saved_bytes: int) -> None:
         """Take the bytes that a pack has saved off the largest inputs of the jobs that own it."""
-        inputs = chain(*(link.inputs.get(node, ()) for link in self._links.values()))
-        owners = (each for each in inputs if each.job in jobs)
+        owners = (each for each in self.bound_for(node) if each.job in jobs)
         if largest := max(owners, key=lambda each: each.size_bytes, default=None):
             left_bytes = max(1, largest.size_bytes - saved_bytes)
             largest.compressed_share *= left_bytes / largest.size_bytes
