@@ -39,8 +39,11 @@ def verdict_of(job: JobOutcome, finish: Instant) -> str:
 
     A job that was refused or cancelled, or has failed before its deadline, has the cause "other".
     """
-    if job.status == "completed":  # A coordinator completes no job after its deadline.
-        return ON_TIME
+    if job.status == "completed":
+        # A coordinator counts the deadline from the submission that it accepts. That may be a
+        # repetition, if its node had not yet heard of one that can run the job.
+        is_late = job.deadline and job.ended_at and job.ended_at > job.deadline
+        return LateCause.NO_CONTACT.value if is_late else ON_TIME
     if job.late_cause:
         return job.late_cause
     is_due = job.deadline is not None and job.deadline <= finish

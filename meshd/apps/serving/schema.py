@@ -24,6 +24,9 @@ PLACES_MAX = 16
 REPLICAS_MAX = 16
 """Maximum number of replicas that can be requested for each place of a model."""
 
+SCALED_REPLICAS = 4
+"""Default number of replicas up to which each place scales under load."""
+
 Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
 Replicas: TypeAlias = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
 
@@ -84,7 +87,7 @@ class ServeRequest(Request, frozen=True):
     """
     replicas: Replicas = 1
     """Minimum number of replicas for each place."""
-    replicas_max: Replicas = 4
+    replicas_max: Replicas = SCALED_REPLICAS
     """Maximum number of replicas to which each place scales up under load."""
     avoids_old_nodes: bool = False
     """Has no effect, because a node that is too old never hosts a replica."""

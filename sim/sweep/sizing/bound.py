@@ -7,7 +7,6 @@ The bound ignores the sizes of data, the rates of links and power, which can onl
 """
 
 from collections.abc import Iterator, Sequence
-from functools import cache
 from typing import NamedTuple
 
 import numpy as np
@@ -15,19 +14,16 @@ import numpy as np
 from meshd.routing.availability import PATIENCE, AwaitedRole
 from protocols.types import SECOND, Instant
 from sim.drivers.scripts.miss_limit import planned_jobs
-from sim.engine.requests import REPEAT_MAX_NS
 from sim.scenario.actions import Submit
 from sim.scenario.hardware import computers_of
 from sim.scenario.schedule import ScheduledAction
 from sim.scenario.schema import Scenario
-from sim.scenario.topology import Topology, roster_of
-from sim.sweep.sizing.coverage import ALWAYS, Coverage, spans_of
+from sim.scenario.topology import Topology
+from sim.sweep.sizing.coverage import SLACK_S, is_planned, links_of
+from sim.sweep.sizing.served import served_requests
 
 CUTS_MAX = 40
 """Maximum number of instants at which windows begin and end. More only tighten the bound."""
-
-SLACK_S = 1e-6
-"""Time that is added to every window, so that rounding cannot rule out a fleet that just fits."""
 
 
 class JobDemand(NamedTuple):
@@ -64,6 +60,10 @@ def ceiling_of(scenario: Scenario, topology: Topology, steps: Sequence[Scheduled
     Args:
         topology: The result of `with_truth` for the seed of the schedule.
     """
+    if served := served_requests(scenario, topology, steps):
+        late = served.hopeless()
+        cause = max(("no_contact", "too_long"), key=late.__getitem__)
+        return Ceiling((len(served.requests) - late.total()) / len(served.requests), cause)
     jobs = demands_of(scenario, topology, steps)
     if not jobs:
         return Ceiling()
@@ -89,11 +89,10 @@ def demands_of(
     """Return every job of a run with its demand, or nothing if only a simulation can tell.
 
     Any other action of the timeline may change speeds or orbits, or add requests that count in
-    `on_time`. Wrong clocks move deadlines.
+    `on_time`.
     """
     has_actions = any(not isinstance(action, Submit) for action in scenario.timeline)
-    has_wrong_clocks = scenario.truth and scenario.truth.clock_error != "0s"
-    if has_actions or has_wrong_clocks or topology.is_lazy:
+    if has_actions or not is_planned(scenario, topology):
         return []
     computers = computers_of(scenario, topology).values()
     gpu_mb = max((each.gpu_memory_mb for each in computers if each.slots), default=1)
@@ -104,24 +103,13 @@ def demands_of(
 def _within_contacts(
     scenario: Scenario, topology: Topology, jobs: Sequence[tuple[Submit, JobDemand]]
 ) -> Iterator[JobDemand]:
-    """Yield each demand with the first and the last time at which its shards can run.
-
-    A node that has not heard of all others may refuse a job. Its user then retries for as long as
-    the job's deadline, which counts from the attempt that succeeds.
-    """
-    computers = computers_of(scenario, topology)
-    may_retry = topology.plan is not None and roster_of(scenario, len(computers)) != "all"
-
-    @cache
-    def link(name: str, *, sends: bool) -> Coverage:
-        spans = spans_of(topology, scenario.start, name, computers, sends=sends)
-        return ALWAYS if computers[name].slots else Coverage(spans)
-
+    """Yield each demand with the first and the last time at which its shards can run."""
+    link = links_of(scenario, topology)
     for job, demand in jobs:
         if not demand.work_s:  # It may need no node at all, or have a later deadline.
             yield demand
             continue
-        due_s = demand.due_s + (job.deadline_s + REPEAT_MAX_NS / SECOND if may_retry else 0)
+        due_s = demand.due_s
         returns_s = (link(name, sends=False).latest_s(due_s) for name in _receivers(job))
         first_s = link(job.source, sends=True).earliest_s(demand.arrival_s)
         yield demand._replace(arrival_s=first_s, due_s=min(returns_s, default=due_s))

@@ -1,13 +1,19 @@
 """The times at which a node has a link, as the bound and the estimate of a search need them."""
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
+from functools import cache
 from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
 from protocols.types import SECOND, Instant
+from sim.scenario.hardware import computers_of
+from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
+
+SLACK_S = 1e-6
+"""Time that is added to every deadline, so that rounding cannot rule out a fleet that just fits."""
 
 
 class LinkSpan(NamedTuple):
@@ -48,6 +54,23 @@ class Coverage:
 
 ALWAYS = Coverage([LinkSpan(0, inf, inf)])
 """The coverage of a node that needs no link, because it runs the work itself."""
+
+
+def is_planned(scenario: Scenario, topology: Topology) -> bool:
+    """Return whether all contacts and deadlines are known. Wrong clocks would move deadlines."""
+    return not (topology.is_lazy or (scenario.truth and scenario.truth.clock_error != "0s"))
+
+
+def links_of(scenario: Scenario, topology: Topology) -> Callable[..., Coverage]:
+    """Return a function that gives the times in which a node reaches a computer, or is reached."""
+    computers = computers_of(scenario, topology)
+
+    @cache
+    def link(name: str, *, sends: bool) -> Coverage:
+        spans = spans_of(topology, scenario.start, name, computers, sends=sends)
+        return ALWAYS if computers[name].slots else Coverage(spans)
+
+    return link
 
 
 def spans_of(

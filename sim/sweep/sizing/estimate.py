@@ -18,6 +18,7 @@ from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 from sim.sweep.sizing.bound import JobDemand, demands_of
 from sim.sweep.sizing.coverage import ALWAYS, Coverage, spans_of
+from sim.sweep.sizing.served import served_requests
 
 
 class _Pool:
@@ -51,6 +52,8 @@ def estimate_of(
     Args:
         topology: The result of `with_truth` for the seed of the schedule.
     """
+    if served := served_requests(scenario, topology, steps):
+        return served.estimate()
     jobs = demands_of(scenario, topology, steps)
     if not jobs or not all(demand.work_s for _, demand in jobs):
         return None

@@ -100,6 +100,27 @@ def test_the_link_to_the_replica_can_be_the_cause(link, cause):
     assert verdicts == [cause]
 
 
+def test_a_thin_link_back_is_the_cause_of_a_late_answer():
+    cable = {"between": ["g", "a"], "rate_bps": 1e7, "back_rate_bps": 64e3}
+    keys = ALONE | {"members": ["g", "a"], "cables": [cable]}
+    infer = INFER | {"from": "g", "prompt_tokens": 0, "tokens": 1_000}
+    infer |= {"first_token_within": "3s", "last_token_within": "3s"}
+    assert run(keys, SERVE | {"compute": "1ms"}, infer)[0] == ["downlink"]
+
+
+def test_a_request_whose_server_crashes_is_late_for_another_cause():
+    keys = ALONE | {"members": ["g", "a"], "cables": [{"between": ["g", "a"]}]}
+    crash = {"do": "kill", "at": "3.5s", "nodes": "a"}
+    assert run(keys, SERVE, INFER | {"from": "g", "prompt_tokens": 0}, crash)[0] == ["other"]
+
+
+def test_an_answer_that_overheats_its_spacecraft_is_late():
+    craft = CRAFT | {"array_w": 5_000, "radiator_m2": 0.1, "heat_capacity_j_k": 5}
+    node = {"craft": craft, "gpus": 2, "gpu_each_w": 200}
+    serve = SERVE | {"concurrency_per_gpu": 1, "start": "0s"}
+    assert run(ALONE | {"node": node}, serve, INFER | {"at": "1s", "tokens": 60})[0] == ["heat"]
+
+
 @pytest.mark.parametrize(("array_w", "verdict"), [(500, "on_time"), (20, "power")])
 def test_an_answer_that_takes_the_battery_below_its_floor_is_late(array_w, verdict):
     node = {"craft": CRAFT, "array_w": array_w, "gpus": 2, "gpu_each_w": 200}

@@ -54,6 +54,10 @@ EARLY = {"at": "45s"}
 CASES = {
     "in the pass": (with_job(at="55s"), 1),
     "before the pass": (with_job(**EARLY), 0),
+    "a submission that is repeated until the pass": (
+        with_job(PASS.replace('"all"', '"neighbours"'), **EARLY),
+        0,
+    ),
     "a result after the pass": (with_job(at="195s"), 0),
     "a cable": (with_job(CABLED, **EARLY), 1),
     "slots at the station": (with_job(PASS.replace('["g", "h"]', '"h"'), **EARLY), 1),
@@ -76,10 +80,8 @@ def test_the_bound_agrees_with_the_run_of_one_job(name: str) -> None:
     assert on_time or ceiling.cause == "no_contact"
 
 
-def test_the_bound_leaves_time_to_replace_a_sink_and_to_retry_a_refused_job() -> None:
-    replaced = with_job(at="10s", to="h", deadline_s=400)
-    retried = with_job(PASS.replace('"all"', '"neighbours"'), **EARLY)
-    assert ceiling_of(*planned(replaced)).on_time == ceiling_of(*planned(retried)).on_time == 1
+def test_the_bound_leaves_time_to_replace_a_sink() -> None:
+    assert ceiling_of(*planned(with_job(at="10s", to="h", deadline_s=400))).on_time == 1
 
 
 def test_jobs_that_wait_for_a_pass_compete_for_its_slots() -> None:
@@ -111,6 +113,42 @@ def test_a_station_with_bookings_has_only_those_passes(tmp_path: Path) -> None:
 def test_a_run_that_its_plan_does_not_determine_has_no_bound_and_no_estimate(more: str) -> None:
     run = planned(with_job(PASS + more, **EARLY))
     assert (ceiling_of(*run).on_time, estimate_of(*run)) == (1, None)
+
+
+def with_requests(server: str = "", **keys: object) -> str:
+    """Return requests of 11 tokens that take 1 s for the first and 2 s in all."""
+    text = PASS.replace('"10m"', '"220s"')
+    text += '[[timeline]]\ndo = "serve-model"\nfrom = "s"\non = ["s"]\nserver = true\n'
+    text += f'first_token = "0.5s"\nprompt_compute = "1ms"\ncompute = "0.1s"\n{server}\n'
+    request = {"do": "infer", "from": "g", "at": "150s", "tokens": 11, "prompt_tokens": 500}
+    request |= {"first_token_within": "1.5s", "last_token_within": "9s"} | keys
+    return text + "[[timeline]]\n" + "".join(f"{k} = {v!r}\n" for k, v in request.items())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("keys", "share", "cause"),
+    [
+        ({}, 1, ""),
+        ({"at": "50s"}, 0, "no_contact"),
+        ({"at": "198.5s"}, 0, "no_contact"),
+        ({"at": "170s", "count": 4, "rate_hz": 0.09}, 0.75, "no_contact"),
+        ({"first_token_within": "0.9s"}, 0, "too_long"),
+        ({"last_token_within": "1.9s"}, 0, "too_long"),
+    ],
+)
+def test_the_bound_and_the_estimate_agree_with_the_run_of_requests(keys, share, cause) -> None:
+    text = with_requests(**keys)
+    ceiling = ceiling_of(*planned(text))
+    assert ceiling.on_time == estimate_of(*planned(text)) == simulated(text) == share
+    assert not cause or ceiling.cause == cause
+
+
+@pytest.mark.long
+def test_only_the_estimate_counts_the_queue_of_a_server() -> None:
+    text = with_requests("concurrency = 2", count=5, rate_hz=100)
+    assert ceiling_of(*planned(text)).on_time == 1
+    assert estimate_of(*planned(text)) == simulated(text) == 0.4
 
 
 def random_scenario(rng: Random) -> str:
