@@ -175,7 +175,8 @@ class Predictions(ABC):
         name = self._names.name_of
         there = router.predict(source, target, at)
         back = router.predict(target, source, there.arrive) if there else None
-        if there is None or back is None:
+        # After a wait, a reply may only be beyond the end of the plan.
+        if there is None or (back is None and not there.wait_ns):
             why = self._why_drained(source, target, at) or self._why_no_route(source, target, at)
             raise MeshError("no-route", f"no route: {why}")
         until = self._valid_until(there)
@@ -186,7 +187,7 @@ class Predictions(ABC):
             "to": name(target),
             "at": format_time(at),
             "one_way_ms": round((there.arrive - at) / MILLISECOND, 6),
-            "rtt_ms": round((back.arrive - at) / MILLISECOND, 6),
+            "rtt_ms": round((back.arrive - at) / MILLISECOND, 6) if back else None,
             "hops": len(there.hops),
             "path": [name(node) for node in there.path],
             "path_ids": list(there.path),

@@ -5,7 +5,7 @@ paths are disjoint, and where a user's own routing rule leads.
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
 import numpy as np
@@ -32,7 +32,7 @@ from meshd.queries.predictor import (
 )
 from meshd.queries.query import STICKY, RouteQuery
 from meshd.queries.rule_answers import RULE_STEP_NS, route_by_rule, timeline_by_rule
-from meshd.queries.scene.schema import RouteSpan
+from meshd.queries.scene.schema import RouteSpan, WaitingRoute
 from meshd.queries.sticky_path import route_over, sticky_timeline
 from meshd.queries.timeline import (
     Path,
@@ -258,16 +258,40 @@ class PlanPredictor(Predictor):
         answer, shown, _ = self.timeline(ends, window, RouteQuery())
         spans = []
         for interval, row in zip(shown.intervals, answer["changes"], strict=True):
+            if not interval.path:
+                spans += self._waiting_spans(ends, (interval.begin, interval.finish), row["why"])
+                continue
             edges = [*range(interval.begin, interval.finish, STRAIGHT_NS), interval.finish]
             rtts = np.round(2 * shown.light_ns(interval.path, np.array(edges)) / MILLISECOND, 3)
-            points = zip(
-                edges, rtts.tolist() if interval.path else [None] * len(edges), strict=True
-            )
+            points = zip(edges, rtts.tolist(), strict=True)
             spans += [
                 RouteSpan(begin / SECOND, finish / SECOND, row["names"], first, last, row["why"])
                 for (begin, first), (finish, last) in pairwise(points)
             ]
         return spans
+
+    def _waiting_spans(self, ends: Pair, gap: Span, why: str) -> Iterator[RouteSpan]:
+        """Split a time without an open path wherever a packet would take another way."""
+        at, end = gap
+        while at < end:
+            hops = None if self._rule() else fewest_hops(self.plan, ends, at)
+            until = self._last_start(ends[0], hops) if hops else end
+            until = min(end, max(at + MILLISECOND, until))
+            span = RouteSpan(at / SECOND, until / SECOND, [], None, None, why)
+            if hops:
+                path = self._names_of((ends[0], *(hop.node for hop in hops)))
+                span.waiting = WaitingRoute.of(path, (h.depart for h in hops), hops[-1].arrive)
+            yield span
+            at = until
+
+    def _last_start(self, source: int, hops: Sequence[ArrivalHop]) -> Instant:
+        """Return the latest time at which a packet can leave, and still arrive as with `hops`."""
+        latest = hops[-1].arrive
+        starts = (source, *(hop.node for hop in hops[:-1]))
+        for site, hop in reversed(list(zip(starts, hops, strict=True))):
+            _, closes, _ = self._contact((site, hop.node), hop.depart)
+            latest = min(closes, latest - (hop.arrive - hop.depart))
+        return latest
 
     # --- reasons ----------------------------------------------------------------------------------
 

@@ -21,6 +21,11 @@ pytestmark = pytest.mark.long
 FAR = "Zürich-Tromsø-ground-station-of-the-northern-polar-network"
 MESH = f'members = ["near", "{FAR}"]\ncables = [{{between = ["near", "{FAR}"]}}]\n'
 
+NOTE_REMOVAL = """() => new MutationObserver(() => {
+  window.saidRemoved ||= document.getElementById("why").textContent.includes("been removed");
+}).observe(document.body, { subtree: true, childList: true, characterData: true })"""
+"""A script that notes whether the page says, however briefly, that a job has been removed."""
+
 
 @dataclass(frozen=True)
 class LocalMesh:
@@ -92,6 +97,8 @@ def expect_daemons_jobs(page: Page, local: LocalMesh) -> None:
     expect(newest).to_have_count(len(ids[:4]))
     for button, pattern in zip(newest.all(), ids, strict=False):
         expect(button).to_have_attribute("title", pattern)
+    colours = newest.locator("i").evaluate_all("marks => marks.map((i) => i.style.background)")
+    assert all(colours.count(colour) == 1 for colour in colours if colour != "none")
 
 
 def test_queued_shards_wait_until_the_job_is_cancelled(page: Page, local: LocalMesh) -> None:
@@ -112,9 +119,17 @@ def test_queued_shards_wait_until_the_job_is_cancelled(page: Page, local: LocalM
 
 def test_a_failed_job_gives_the_results_that_it_has(page: Page, local: LocalMesh) -> None:
     file = local.job_file("parts", 'echo "log $0" >&2; [ $0 != 1 ] && echo "PK$0"', 3)
+    file = file.rename(file.with_name("parts.toml"))
+    file.with_name("pyproject.toml").write_text('[tool.meshd.standing.a]\ncommand = ["true"]\n')
+    file.with_name("other.toml").write_text(file.read_text())
     page.get_by_label("Choose a folder").set_input_files(file.parent)
     why = expect(page.locator("#why"))
+    why.to_contain_text("may be the job file: parts/other.toml, parts/parts.toml.")
+    file.with_name("other.toml").unlink()
+    page.evaluate(NOTE_REMOVAL)
+    page.get_by_label("Choose a folder").set_input_files(file.parent)
     why.to_contain_text("failed, 2 of 3")
+    assert not page.evaluate("window.saidRemoved")
     why.not_to_contain_text("at work")
     job = page.evaluate("meshd.view.ids[0]")
     name, path = fetch(page, "Partial result")
@@ -203,6 +218,7 @@ def test_a_retry_adds_its_runs_to_the_job(page: Page, local: LocalMesh) -> None:
     local.run("job", "submit", str(local.job_file("again", "sleep 600")), "--id", "again", "-d")
     click(page, "again")
     states = page.get_by_label("Shards", exact=True).locator(".top > span")
+    states = states.filter(has_not_text="moved")  # An idle node may take the shard over.
     expect(states).to_have_text(["at work"])
     click(page, "Cancel")
     expect(page.locator("#why")).to_contain_text("meshd job retry again")

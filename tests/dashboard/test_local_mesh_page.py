@@ -9,9 +9,12 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from meshd.orbits.sky import parse_time
+from protocols.types import SECOND
 from tests.cli.conftest import meshd, up
 from tests.dashboard.browser import click, daemon, find, visit, wait
 from tests.dashboard.page_client import client_of
+from tests.dashboard.page_layout import drawn_texts
 from tests.patience import until
 
 pytestmark = pytest.mark.long
@@ -80,6 +83,51 @@ def test_a_route_follows_the_link_that_is_failed_and_restored(page: Page, ring: 
     click(page, "Restore this link")
     expect_route(page, ring, hops=1)
     assert ring.faults() == []
+
+
+def test_the_past_never_shows_the_detour_of_today(page: Page, ring: LocalMesh) -> None:
+    def hops_at(at_s: float) -> int | None:
+        page.evaluate("t => meshd.view.t = t", at_s)
+        drawn_texts(page, "#over")
+        wait(page, "meshd.route.span || meshd.route.isUnknown")
+        return page.evaluate("meshd.route.span && meshd.route.span.path.length - 1")
+
+    find(page, "node-1 to node-2")
+    expect_route(page, ring, hops=1)
+    page.wait_for_timeout(2_000)
+    before_s = page.evaluate("meshd.view.t") - 0.5
+    ring.run("local", "cut", "node-1", "node-2")
+    try:
+        expect_route(page, ring, hops=3)
+        page.keyboard.press(" ")
+        assert hops_at(before_s) == 1
+        find(page, "node-2 to node-1")
+        expect(page.locator("#why")).to_contain_text("Not known")
+        assert hops_at(before_s) is None
+    finally:
+        ring.run("local", "heal")
+        page.keyboard.press("l")
+    find(page, "node-1 to node-2")
+    expect_route(page, ring, hops=1)
+
+
+def test_the_keyboard_keeps_its_focus_and_scrolls_the_panel(page: Page, ring: LocalMesh) -> None:
+    page.set_viewport_size({"width": 1_280, "height": 380})
+    find(page, "node-1 and node-4")
+    for button, outcome in (("Fail", "Nothing passes now"), ("Restore", "Restored")):
+        expect(page.get_by_role("button", name=f"{button} this link")).to_be_visible()
+        if button == "Fail":
+            page.get_by_role("button", name="Fail this link").focus()
+        page.keyboard.press("Enter")
+        expect(page.locator("#why")).to_contain_text(outcome)
+    expect(page.get_by_role("button", name="Fail this link")).to_be_focused()
+    page.locator("#why h2").get_by_role("button", name="node-1").press("Enter")
+    expect(page.locator("#why")).to_be_focused()
+    camera = page.evaluate("meshd.view.camera")
+    page.keyboard.press("ArrowDown")
+    wait(page, "document.getElementById('why').scrollTop > 0")
+    assert page.evaluate("meshd.view.camera") == camera
+    page.set_viewport_size({"width": 1_280, "height": 800})
 
 
 @pytest.mark.extended
@@ -167,10 +215,13 @@ def test_the_page_outlives_a_pause_and_a_restart(page: Page, ring: LocalMesh) ->
     address = ring.address()
     notice = expect(page.locator("#notice"))
     live = expect(page.locator("#live"))
+    page.set_viewport_size({"width": 390, "height": 500})
     find(page, "node-1")
+    page.get_by_label("Linked with").scroll_into_view_if_needed()
     ring.run("local", "pause", "node-1")
     try:
         notice.to_contain_text("node-1 has not answered since")
+        notice.to_be_in_viewport(ratio=1)
         live.to_have_attribute("aria-pressed", "false")
     finally:
         ring.run("local", "resume", "node-1")
@@ -180,6 +231,32 @@ def test_the_page_outlives_a_pause_and_a_restart(page: Page, ring: LocalMesh) ->
     live.to_have_attribute("aria-pressed", "true")
     expect(page.get_by_role("button", name="Drain")).to_be_visible()
     assert ring.address() == address
+
+
+def test_jobs_from_before_a_restart_keep_their_time_and_their_shards(
+    page: Page, ring: LocalMesh, tmp_path: Path
+) -> None:
+    page.set_viewport_size({"width": 1_280, "height": 800})
+    ring.run("job", "run", "--id=older", "--name=older", "true")
+    command = '["sh", "-c", "echo said {shard} >&2; sleep 2"]'
+    (tmp_path / "job.toml").write_text(f'name = "under"\ncommand = {command}\nshards = 10\n')
+    ring.run("job", "submit", "--detach", "--id=under", str(tmp_path / "job.toml"))
+    with page.expect_event("load"):
+        ring.run("restart")
+    until(lambda: ring.status_of("under") == "completed", 90)
+    page.keyboard.press("Escape")
+    click(page, "older")
+    wait(page, "!meshd.view.live")
+    job = ring.run("job", "show", "older")
+    times_s = [parse_time(job[key]) / SECOND for key in ("submitted_at", "ended_at")]
+    assert times_s[0] <= page.evaluate("meshd.view.t") <= times_s[1]
+    page.keyboard.press("Escape")
+    click(page, "under")
+    shards = page.get_by_label("Shards", exact=True).get_by_role("button", name=" on ")
+    until(lambda: len({text.split()[0] for text in shards.all_inner_texts()}) == 10, 30)
+    expect(page.locator("body")).not_to_contain_text(re.compile("remote job", re.IGNORECASE))
+    click(page, "Logs")
+    expect(page.locator("#why samp")).to_contain_text(re.compile(r"said \d|meshd job logs"))
 
 
 @pytest.mark.extended

@@ -33,6 +33,7 @@ from meshd.queries.scene.schema import (
     SceneState,
     SceneUpdate,
     ShardBar,
+    WaitingRoute,
 )
 from meshd.scheduler.jobs.holder.held_shard import RunState
 from meshd.scheduler.jobs.job_ids import parse_id
@@ -310,20 +311,20 @@ class SceneApi:
         return await self._predictions.consult(window, (request.a, request.b), predict)
 
     def _over_standing_links(self, request: PairRequest) -> SceneRoute | None:
-        """Return the current route between two nodes if the contact plan cannot predict it.
+        """Return the router's own route between two nodes if the contact plan cannot predict it.
 
         That is the case if the route uses a standing link or an endpoint has no site. Otherwise the
         result is None.
         """
         router = self._router
         keys = self._keys()
-        now = self._context.clock.now()
+        at = max(self._context.clock.now(), request.frame[0])
         nodes = {key: node for node, key in keys.items()}
         if request.a not in nodes or request.b not in nodes:
             return None
         a = nodes[request.a]
         b = nodes[request.b]
-        there = router.predict(a, b, now)
+        there = router.predict(a, b, at)
         back = router.predict(b, a, there.arrive) if there else None
         vertices = (
             router.node_index.vertex.get(node, -1) for node in (there.path if there else ())
@@ -338,10 +339,13 @@ class SceneApi:
         span = RouteSpan(
             begin_s, finish_s, [], None, None, "no chain of links that are up joins them"
         )
-        if there is not None and back is not None:
-            span.path = [keys.get(node, node) for node in there.path]
+        path = [keys.get(node, node) for node in there.path] if there else []
+        if there is not None and there.wait_ns:
+            span.waiting = WaitingRoute.of(path, (hop.depart for hop in there.hops), there.arrive)
+        elif there is not None and back is not None:
+            span.path = path
             span.why = ""
-            span.rtt_ms = span.rtt_end_ms = (back.arrive - now) / MILLISECOND
+            span.rtt_ms = span.rtt_end_ms = (back.arrive - at) / MILLISECOND
         return SceneRoute([span], "standing")
 
     async def pair(self, request: PairRequest) -> PairReasons:

@@ -4,6 +4,7 @@ Times are Unix timestamps in seconds, on the mission clock. Nodes are identified
 the node's site, or its name if it has no site. All daemons of a mesh use the same keys.
 """
 
+from collections.abc import Iterable
 from typing import Annotated, Literal
 
 import msgspec
@@ -352,6 +353,21 @@ class SceneUpdate(msgspec.Struct, kw_only=True):
     """Number of nodes that are known to have a problem."""
 
 
+class WaitingRoute(msgspec.Struct):
+    """The way of a packet that has to wait for a contact, at its source or on board."""
+
+    path: list[str]
+    """Keys of the sites or nodes that it passes."""
+    departs_s: list[float]
+    """Time at which it leaves each of them but the last, unless it gets there only later."""
+    arrives_s: float
+    """Time of its arrival, as a Unix timestamp."""
+
+    @classmethod
+    def of(cls, path: Iterable[str], departs: Iterable[Instant], arrives: Instant) -> WaitingRoute:
+        return cls(list(path), [each / SECOND for each in departs], arrives / SECOND)
+
+
 class RouteSpan(msgspec.Struct, omit_defaults=True):
     """A short period during which the best path between two sites stays the same."""
 
@@ -360,7 +376,7 @@ class RouteSpan(msgspec.Struct, omit_defaults=True):
     finish_s: float
     """End of the period, as a Unix timestamp."""
     path: list[str]
-    """Keys of the sites or nodes on the path; empty if there is no route."""
+    """Keys of the sites or nodes on the path; empty if no path is open."""
     rtt_ms: float | None
     """Round-trip time at the start of the period; null if there is no route."""
     rtt_end_ms: float | None
@@ -371,6 +387,8 @@ class RouteSpan(msgspec.Struct, omit_defaults=True):
     """A lattice's best path if nothing had failed; omitted if that is `path`."""
     longer_ms: float | None = None
     """Extra round-trip time of `path` over `instead_of`; omitted unless both exist."""
+    waiting: WaitingRoute | None = None
+    """The route with the earliest arrival if no path is open; omitted if there is none."""
 
 
 class SceneRoute(msgspec.Struct):

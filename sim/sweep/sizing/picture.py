@@ -56,6 +56,8 @@ def _paint(
     for row, fleet in enumerate(fleets):
         is_chosen = fleet.values == result.smallest
         text = fleet.share_text + (", smallest" if is_chosen else "")
+        if fleet.status == "ruled-out":
+            text += f": {fleet.causes_text}"
         axes.text(101.5, row, text, va="center", size=8, weight="bold" if is_chosen else "normal")
     target = f"target, {percent(result.on_time_min)}"
     axes.axvline(100 * result.on_time_min, color=plotting.MUTED, ls="--", lw=1, label=target)

@@ -38,7 +38,7 @@ def test_the_log_names_the_new_coordinator_once_which_says_what_it_lacks(
         assert not list(client.logs("x", follow=follow))
         assert "note" in str(list(mesh.client(leader).logs("x")))
         assert caplog.messages == [
-            f"x is led by {leader}; read its log there",
+            f"x is led by {leader}; read its log there, with: meshd job logs x",
             LOG_LOSSES["takeover"],
         ]
         mesh.run_for(60)

@@ -172,10 +172,11 @@ def test_the_expected_start_of_a_job_follows_from_the_pack_of_its_file(project):
         ground = mesh.client("ground")
         name = ground.submit(job, folder=project)
         mesh.run_for("5s")
-        expected = ground.job(name)["wait"]["expected_start"]
+        wait = ground.job(name)["wait"]
         ground.wait(name)
         started = ground.job(name)["ended_at"]
-    assert abs(parse_time(expected) - parse_time(started)) < 5 * SECOND
+    assert wait["message"].endswith("or sooner if they shrink on the way")
+    assert abs(parse_time(wait["expected_start"]) - parse_time(started)) < 5 * SECOND
 
 
 @pytest.mark.long

@@ -2,6 +2,12 @@
 export const iso = (t) => new Date(Math.round(t * 1000)).toISOString();
 export const clock = (t) => iso(t).slice(11, 19);
 export const dateTime = (t) => `${iso(t).slice(0, 10)} ${clock(t)} UTC`;
+// A time of day, with its date unless that is the day of `today`.
+export const clockOn = (t, today) =>
+  iso(t).slice(0, 10) === iso(today).slice(0, 10) ? clock(t) : dateTime(t);
+// A daemon's text, with each timestamp as `clockOn` writes it.
+export const withClocks = (text, today) =>
+  text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (at) => clockOn(Date.parse(at) / 1000, today));
 export const whole = (value) => Math.round(value).toLocaleString("en");
 export const count = (n, noun) => `${whole(n)} ${noun}${n === 1 ? "" : "s"}`;
 // A delay in milliseconds, which gets a larger unit from one second on.

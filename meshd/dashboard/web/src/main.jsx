@@ -6,7 +6,7 @@ import { Stage, zoom } from "./draw/stage.js";
 import { FRAME_S } from "./frame.js";
 import { follow, frameAt, mesh } from "./mesh.js";
 import { Page } from "./page.jsx";
-import { measure, routeOf } from "./routes.js";
+import { measure, pathOf, routeOf } from "./routes.js";
 import { snapshotAt } from "./snapshot.js";
 import {
   advance,
@@ -69,7 +69,7 @@ function draw(at) {
 // Adds the satellites that are selected, on the route or known as nodes to the frame of a lattice.
 function withSitesInView(frame, selected, route) {
   if (!frame.shells) return frame;
-  const { path = [], instead_of = [] } = route?.span ?? {};
+  const [path, instead_of] = [pathOf(route?.span), route?.span?.instead_of ?? []];
   const nodes = mesh.nodes.at(view.t).keys();
   return frame.including([...selected, ...(route?.ends ?? []), ...path, ...instead_of, ...nodes]);
 }
@@ -131,7 +131,10 @@ const KEYS = {
 
 addEventListener("keydown", (event) => {
   const { key, target } = event;
-  const isTaken = target.closest("input, dialog") || (key === " " && target.closest("button"));
+  const isTaken =
+    target.closest("input, dialog") ||
+    (key === " " && target.closest("button")) ||
+    (key.startsWith("Arrow") && target.closest("#why, #lanes")); // they scroll
   if (
     !shown.stage?.picture ||
     isTaken ||

@@ -8,6 +8,8 @@ import { Work } from "./work.js";
 const PAST_MAX = 8_000; // changes of one node or link; events
 const PATIENCE_MS = 3_000; // for an answer, before the page says that it is out of date
 
+export const LOSS = /gone|suspected|left|kill|outage|failed|starved|mismatch/; // kinds of events
+
 export const pairKey = (a, b) => JSON.stringify(a < b ? [a, b] : [b, a]);
 export const isAway = (node) => ![undefined, "alive", "suspect"].includes(node?.state);
 
@@ -47,11 +49,16 @@ export const mesh = {
   links: new History(),
   changeTimes: [],
   topology: 0, // counts the changes that can change a route
+  topologyTimes: [], // since when each of those states has held
   events: [],
   work: new Work(),
 };
 
 export const isLive = () => Boolean(mesh.scene.me);
+
+// A daemon's past goes back beyond its start, to the jobs that it remembers.
+export const firstInstant = () =>
+  Math.min(mesh.scene.start_s, isLive() ? mesh.work.from : Infinity);
 
 export function now() {
   const waited = isLive() && !mesh.trouble ? (performance.now() - mesh.heardAt) / 1000 : 0;
@@ -93,7 +100,12 @@ function absorb(scene) {
     unplanned.sort(),
     nodes.filter((node) => node.drained).map((node) => node.key),
   ]);
-  if (text !== topologyText) mesh.topology++;
+  if (text !== topologyText) {
+    const isHealthy = !nodes.some(isAway) && !links.some((link) => link.failed);
+    const troubledAt = scene.events.findLast((event) => LOSS.test(event.kind))?.at_s;
+    const isFirst = !mesh.topology++;
+    mesh.topologyTimes.push(isFirst && isHealthy ? (troubledAt ?? -Infinity) : scene.now_s);
+  }
   topologyText = text;
   mesh.changeTimes = mesh.changeTimes.slice(-PAST_MAX);
   mesh.events = [...mesh.events, ...scene.events].slice(isLive() ? -PAST_MAX : 0);
@@ -132,7 +144,7 @@ const NO_FRAME = { value: new Frame({}) };
 
 // The frame of a lattice lists all contacts of one site only, which `site` names.
 export function frameAt(t, site) {
-  const at_s = frameStart(Math.max(mesh.scene.start_s, Math.min(t, mesh.scene.end_s - 0.001)));
+  const at_s = frameStart(Math.max(firstInstant(), Math.min(t, mesh.scene.end_s - 0.001)));
   if (!mesh.scene.sky) return NO_FRAME;
   const query = mesh.scene.is_lattice && site ? { at_s, site } : { at_s };
   return frames.get(
@@ -167,12 +179,18 @@ const LONG_LIST_JOBS = 250;
 const KEEP_MS_PER_JOB = 2;
 let keptUntil = 0;
 let listVersion = 0;
+let listedAt = -Infinity;
+
+// Whether the list of jobs was asked for after a time of `performance.now()`.
+export const isListedSince = (at) => listedAt > at;
 
 // The list follows every answer of the daemon, because a removal or a wait changes no shard.
 export function jobs() {
   if (Date.now() >= keptUntil) listVersion = mesh.heardAt;
   const { value } = jobList.get("", listVersion, async () => {
+    const askedAt = performance.now();
     const list = await ask("/v1/jobs");
+    listedAt = askedAt;
     if (list.length > LONG_LIST_JOBS) keptUntil = Date.now() + KEEP_MS_PER_JOB * list.length;
     return list;
   });

@@ -4,18 +4,20 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { session } from "./api.js";
 import { lookOf } from "./draw/look.js";
 import { clock, count, duration, iso, whole } from "./format.js";
-import { isLive, mesh, now } from "./mesh.js";
+import { isAway, isLive, mesh, now } from "./mesh.js";
 import {
   idAndTime,
+  isRemote,
   JobPanel,
   newestJobs,
   ShardPanel,
   shortLabel,
   showJob,
 } from "./panels/jobs.jsx";
-import { NodePanel, PairPanel, RoutePanel } from "./panels/network.jsx";
+import { NodePanel, PairPanel } from "./panels/network.jsx";
 import { Overview } from "./panels/overview.jsx";
 import { RegionPanel } from "./panels/regions.jsx";
+import { RoutePanel } from "./panels/route.jsx";
 import { Search } from "./panels/search.jsx";
 import { isPolar } from "./draw/shell_layer.js";
 import { satellitesIn } from "./shells.js";
@@ -143,13 +145,13 @@ function CopyLink() {
 
 function NewestJob({ id }) {
   const { jobs } = lookOf(view.theme);
-  const { colour, origin } = mesh.work.jobs.get(id) ?? {};
+  const { colour } = mesh.work.jobs.get(id) ?? {};
   return (
     <li>
       <button class="go" title={idAndTime(id)} onClick={() => showJob(id)}>
         <i style={{ background: jobs[colour % jobs.length] ?? "none" }} />
         {shortLabel(id)}
-        {origin === "guest" && " (remote job)"}
+        {isRemote(id) && " (remote job)"}
       </button>
     </li>
   );
@@ -168,12 +170,17 @@ const Offset = () => (
   </span>
 );
 
-// The panel stays in place, so that it can keep the focus. Each selection starts at its top.
+// The panel stays in place, and takes the focus of a button that goes. Each selection starts at its top.
 function Why({ snapshot, route }) {
   const Panel = PANELS[view.kind] ?? Overview;
   const key = view.kind + view.ids;
   const element = useRef();
   useLayoutEffect(() => void element.current.scrollTo(0, 0), [key]);
+  const hasFocus = () => element.current?.contains(document.activeElement);
+  const hadFocus = hasFocus();
+  useLayoutEffect(() => {
+    if (hadFocus && !hasFocus()) element.current.focus({ preventScroll: true });
+  });
   return (
     <aside id="why" tabindex="-1" ref={element}>
       <Fragment key={key}>
@@ -189,6 +196,8 @@ function Why({ snapshot, route }) {
 }
 
 function TimeControls({ jump }) {
+  const newest = newestJobs(4);
+  mesh.work.distinguish(newest.toReversed(), lookOf(view.theme).jobs.length);
   return (
     <div id="time">
       <Icon
@@ -214,7 +223,7 @@ function TimeControls({ jump }) {
       </time>
       <Offset />
       <ul id="jobs" aria-label="Newest jobs">
-        {newestJobs(4).map((id) => (
+        {newest.map((id) => (
           <NewestJob id={id} />
         ))}
       </ul>
@@ -285,9 +294,12 @@ function legendOf(shells) {
 
 export function Page({ snapshot, route, notice, jump }) {
   const { has_orbits, is_lattice } = mesh.scene;
+  const troubled = [...(snapshot?.nodes.values() ?? [])].filter((node) => node.state);
   const legend = [
     ...legendOf(snapshot?.frame.shells),
     ...(snapshot?.slowed.length ? [["slowed", "slowed"]] : []),
+    ...(troubled.some(isAway) ? [["away", "node that has died or left"]] : []),
+    ...(troubled.every(isAway) ? [] : [["suspect", "node that is silent"]]),
     ...(snapshot?.hasVacant ? SITES : []),
   ];
   return (

@@ -2,7 +2,7 @@
 import { changes, stored } from "./api.js";
 import { iso } from "./format.js";
 import { clamp } from "./maths.js";
-import { isLive, mesh, now } from "./mesh.js";
+import { firstInstant, isLive, mesh, now } from "./mesh.js";
 
 const IDS_OF = { node: 1, pair: 2, job: 1, shard: 2, route: 2, region: 1 };
 const owner = window.frameElement ? parent : window; // in a report, the report's address
@@ -57,13 +57,14 @@ export function select(kind = "", ids = [], turns = true) {
 export function showPeriod(from, to) {
   const resumes = view.live || view.resumes;
   const margin = (to - from) / 20 + 0.02;
+  mesh.work.from = Math.min(mesh.work.from, from);
   goTo((from + to) / 2);
   change({ axis: [from - margin, to + margin], followed: view.t, resumes });
 }
 
 export const lastInstant = () => Math.max(now(), mesh.scene.end_s - 0.001);
 export const goTo = (t) =>
-  change({ t: clamp(t, mesh.scene.start_s, lastInstant()), live: false, playing: false });
+  change({ t: clamp(t, firstInstant(), lastInstant()), live: false, playing: false });
 export const goLive = () =>
   isLive() &&
   change({ live: true, playing: true, resumes: false, rate: 1, t: now(), axis: wholeAxis(now()) });
@@ -89,7 +90,7 @@ export function wholeAxis(t = view.t) {
   const { start_s, end_s } = mesh.scene;
   if (!isLive()) return [start_s, Math.max(end_s, start_s + 1)];
   const [before, length] = liveAxis(mesh.scene);
-  const from = Math.max(start_s, t - before);
+  const from = Math.max(t < start_s ? firstInstant() : start_s, t - before);
   return [from, from + length];
 }
 
@@ -147,7 +148,7 @@ export function readAddress() {
   view.resumes = isLive() && !view.live && ["job", "shard"].includes(kind);
   view.rate = view.live ? 1 : view.rate;
   view.playing = view.live || (!t && owner === window);
-  view.t = clamp(t || (isLive() ? now() : start_s), start_s, lastInstant());
+  view.t = clamp(t || (isLive() ? now() : start_s), firstInstant(), lastInstant());
   const [before, after] = numbers("axis");
   view.axis = after - before > 0.01 ? [view.t + before, view.t + after] : wholeAxis();
   view.layout = has_orbits && hash.get("view") !== "graph" ? "globe" : "graph";

@@ -12,6 +12,7 @@ export class Work {
   rows = new Map(); // by node
   jobs = new Map();
   waits = {}; // what a shard that a node holds waits for, by the number of its bar
+  from = Infinity; // the start of the earliest job that has been shown
   version = 0;
 
   add(packed) {
@@ -31,7 +32,6 @@ export class Work {
         started,
         finished,
         code,
-        colour: summary.colour,
         lane: 0,
       };
       if (this.bars.has(number)) Object.assign(this.bars.get(number), bar);
@@ -40,6 +40,7 @@ export class Work {
         this.rows.get(node).bars.push(bar);
       }
       summary.from = Math.min(summary.from, held, startOf(bar));
+      this.from = Math.min(this.from, summary.from);
       summary.to = Math.max(summary.to, finished ?? held);
       touched.add(this.rows.get(node));
     }
@@ -71,6 +72,17 @@ export class Work {
       ends[bar.lane] = bar.finished ?? Infinity;
     });
     row.lanes = ends.length;
+  }
+
+  // Gives other colours to those of some jobs that share one, which keeps that of the first.
+  distinguish(ids, colours) {
+    const jobs = ids.flatMap((id) => this.jobs.get(id) ?? []);
+    const hasColour = (colour) => (job) => job.colour % colours === colour % colours;
+    jobs.forEach((job, k) => {
+      if (!jobs.slice(0, k).some(hasColour(job.colour))) return;
+      job.colour = [...Array(colours).keys()].find((colour) => !jobs.some(hasColour(colour)));
+      this.version++;
+    });
   }
 
   // Returns the bars of a job, or only those of one of its shards.

@@ -1,6 +1,7 @@
 // One time axis for all: events, the round trip of the route, and who worked on what.
 import { clock, duration, iso } from "../format.js";
-import { isLive, jobName, mesh, now } from "../mesh.js";
+import { isLive, jobName, LOSS, mesh, now } from "../mesh.js";
+import { waitsOf } from "../routes.js";
 import { change, goTo, select, view, wholeAxis, zoomAxis } from "../view.js";
 import { startOf } from "../work.js";
 import { FONT, lookOf } from "./look.js";
@@ -14,7 +15,6 @@ const STEPS_S = [
 const EVENTS_Y = 30;
 const [TRIP_TOP, TRIP_BOTTOM] = [46, 76];
 const ROW = 16;
-const LOSS = /gone|suspected|left|kill|outage|failed|starved|mismatch/;
 const CUT = /cut|partition|silent/;
 
 export class Axis {
@@ -117,7 +117,8 @@ export class Axis {
     ];
     this.#drawTicks(head, body);
     this.#drawEvents(head);
-    if (route) this.#drawTrip(head, route);
+    if (route?.span?.waiting) this.#drawWaits(head, route.span);
+    else if (route) this.#drawTrip(head, route);
     this.#drawRows(body, width, height, snapshot);
     for (const [g, top] of [
       [head, 18],
@@ -182,10 +183,31 @@ export class Axis {
       taken.add(x + kind);
       g.fillStyle = this.look.fail;
       if (LOSS.test(kind)) g.fillRect(x - 4, EVENTS_Y - 4, 8, 8);
-      else if (CUT.test(kind === "link-down" ? text : kind))
-        marks.broken(g, [x, EVENTS_Y], [x, EVENTS_Y], this.look);
+      else if (CUT.test(kind === "link-down" ? text : kind)) marks.cross(g, x, EVENTS_Y, this.look);
       else marks.spot(g, x, EVENTS_Y, 3, null, this.look.dim, 1.2);
     }
+  }
+
+  // The stays of a packet that is sent at the cursor, and a diamond at its arrival.
+  #drawWaits(g, span) {
+    const { look } = this;
+    const y = (TRIP_TOP + TRIP_BOTTOM) / 2;
+    const { arrives_s } = span.waiting;
+    this.#text(g, "Packet", this.left - 12, y);
+    this.#text(g, "arrives", this.left + this.wide + 10, y - 7, "left");
+    this.#text(g, clock(arrives_s), this.left + this.wide + 10, y + 7, "left");
+    this.#clipped(g, () => {
+      for (const { node, from, to } of waitsOf(span, view.t)) {
+        const [left, right] = [Math.max(this.left, this.x(from)), Math.min(9999, this.x(to))];
+        const wait = `waits ${duration(to - from)}`;
+        const fits = (text) => g.measureText(text).width < right - left - 8;
+        const text = [`${wait} at ${node}`, wait].find(fits);
+        g.fillStyle = `${look.route}44`;
+        g.fillRect(left, y - 9, Math.max(0, right - left - 1), 18);
+        if (text) this.#text(g, text, left + 4, y, "start");
+      }
+      marks.station(g, Math.min(9999, this.x(arrives_s)), y, look, true);
+    });
   }
 
   // Predicted as a line, paler ahead; measured as dots, one way counted twice.
@@ -265,7 +287,7 @@ export class Axis {
     g.drawImage(this.#lanes, 0, 0, width, height);
   }
 
-  // Thin while it is allocated, full while it runs; crossed out if it came to nothing.
+  // Thin while it is allocated, full while it runs; dashed up to a cross if it came to nothing.
   #drawBars(g, row, top) {
     const { look } = this;
     const [high, until] = [(ROW - 4) / row.lanes, now()];
@@ -282,11 +304,13 @@ export class Axis {
       const [y, wide] = [top + 2 + bar.lane * high, Math.max(2, right - left - 1)];
       painted[bar.lane] = Math.max(right, left + 1);
       g.globalAlpha = job && bar.job !== job ? 0.3 : 1;
-      g.fillStyle = look.jobs[bar.colour % look.jobs.length];
+      g.fillStyle = look.jobs[mesh.work.jobs.get(bar.job).colour % look.jobs.length];
       const held = Math.max(0, this.x(bar.held));
       if (held < left) g.fillRect(held, y + high / 2 - 0.5, left - held, 1);
-      if (isLost) marks.broken(g, [left, y + high / 2], [left + wide, y + high / 2], look);
-      else g.fillRect(left, y, wide, Math.max(1, high - 1));
+      if (isLost) {
+        marks.broken(g, [left, y + high / 2], [left + wide, y + high / 2], look, false);
+        marks.cross(g, left + wide, y + high / 2, look);
+      } else g.fillRect(left, y, wide, Math.max(1, high - 1));
       Object.assign(g, { strokeStyle: look.pick, lineWidth: 1.5 });
       if (isChosen) g.strokeRect(left - 2, y - 1.5, wide + 4, high + 2);
     }

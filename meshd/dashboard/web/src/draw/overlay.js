@@ -1,8 +1,8 @@
 // The flat graph, and what lies over either picture: route, failures, selection and names.
-import { ms } from "../format.js";
+import { clockOn, duration, ms } from "../format.js";
 import { isEclipsed, mix } from "../maths.js";
 import { isAway, mesh } from "../mesh.js";
-import { rttAt } from "../routes.js";
+import { rttAt, waitsOf } from "../routes.js";
 import { addressOf, positionAt } from "../shells.js";
 import { view } from "../view.js";
 import * as marks from "./marks.js";
@@ -109,21 +109,25 @@ function drawLinks({ g, look, layout, snapshot }, chosen) {
   }
 }
 
-function drawRoute({ g, look, layout, snapshot, path }, names) {
-  const [lit, hidden] = [true, false].map((isSeen) =>
-    path.slice(1).flatMap((i, k) => layout.leg(path[k], i, isSeen)),
+// The hops after a wait are dashed. They join the nodes where those are now.
+function drawRoute({ g, look, layout, snapshot, path, route }, names) {
+  const legs = (part, isSeen) => part.slice(1).flatMap((i, k) => layout.leg(part[k], i, isSeen));
+  const waitsAt = waitsOf(route?.span, view.t)[0]?.k ?? path.length;
+  const [lit, later] = [path.slice(0, waitsAt + 1), path.slice(waitsAt)].map((part) =>
+    legs(part, true),
   );
-  marks.line(g, hidden, `${look.route}66`, 1.4, [2, 5]);
+  marks.line(g, legs(path, false), `${look.route}66`, 1.4, [2, 5]);
+  marks.line(g, later, look.route, 1.8, [7, 6]);
   if (snapshot.frame.shells) marks.line(g, lit, look.casing, 8);
   marks.route(g, lit, look);
   for (const [x, y, isSeen] of path.map(layout.at))
     if (isSeen) marks.spot(g, x, y, 3, look.back, look.route, 1.8);
-  for (const [p, q] of lit)
+  for (const [p, q] of [...lit, ...later])
     for (let k = 0; k <= 8; k++) {
       const [x, y] = mix(p, q, k / 8);
       names.block(x - 5, y - 5, 10, 10);
     }
-  return lit;
+  return [...lit, ...later];
 }
 
 // A frame of corners marks each site that has a node. Every other site is only predicted.
@@ -188,7 +192,18 @@ function drawNames({ g, look, layout, snapshot, route, hover }, names, chosen, l
     if (node?.state && !strong.has(i))
       names.put(text, x, y, { colour: look.fail, size: 13.5, weight: 600, away: 16 });
   }
-  if (lit.length) {
+  for (const { node, from, to } of waitsOf(route?.span, view.t))
+    for (const [i, x, y] of seen([snapshot.indexOf(node)])) {
+      marks.spot(g, x, y, 9, null, look.route, 2);
+      const text = `waits ${duration(to - from)}${strong.has(i) ? "" : ` on ${node}`}`;
+      names.put(text, x, y, { colour: look.route, size: 13.5, weight: 600, away: 16 });
+    }
+  if (lit.length && route.span.waiting) {
+    const { arrives_s } = route.span.waiting;
+    const [x, y] = mix(...lit[lit.length >> 1], 0.5);
+    const arrival = `predicted; arrives at ${clockOn(arrives_s, view.t)}`;
+    marks.tag(names, x, y, duration(arrives_s - view.t), arrival, look);
+  } else if (lit.length) {
     const [x, y] = mix(...lit[lit.length >> 1], 0.5);
     const measured = route.latest
       ? route.latest[2]

@@ -3,6 +3,7 @@ import { changes } from "../api.js";
 import { FRAME_S } from "../frame.js";
 import { clamp, distance, distanceToSegment, TAU, wrap } from "../maths.js";
 import { mesh } from "../mesh.js";
+import { pathOf } from "../routes.js";
 import { change, select, view } from "../view.js";
 import { CanvasGlobe, PATHS_MAX } from "./globe_canvas.js";
 import { gpu, WebglGlobe } from "./globe_webgl.js";
@@ -77,7 +78,7 @@ export class Stage {
   draw(snapshot, route, seconds) {
     const { frame } = snapshot;
     const { clientWidth: width, clientHeight: height } = this.element;
-    const path = (route?.span?.path ?? [])
+    const path = pathOf(route?.span)
       .map((key) => snapshot.indexOf(key))
       .filter((i) => i !== undefined);
     this.#face(frame, route, seconds);
@@ -92,6 +93,7 @@ export class Stage {
       view.ids,
       route?.span,
       route?.latest,
+      route?.span?.waiting && Math.floor(view.t),
       this.hover,
       frame.shells && mesh.scene.zones,
       width,
@@ -180,7 +182,7 @@ export class Stage {
   // Turns the globe towards the selection.
   #face(frame, route, seconds) {
     if (!view.facing || (view.kind === "route" && !route.basis && !route.error)) return;
-    const path = (view.kind === "route" && route.span?.path) || [];
+    const path = view.kind === "route" ? pathOf(route.span) : [];
     // The middle of a route settles the side where its ends are opposite each other.
     const keys = [...view.facing, ...view.facing, path[path.length >> 1]];
     const points = keys

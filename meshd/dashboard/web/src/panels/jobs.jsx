@@ -1,10 +1,11 @@
-// The panels of a job and of a shard, and the way to submit one.
+// The panels of a job and of a shard.
+import { useState } from "preact/hooks";
 import { act, AnswerCache, ask, request, session } from "../api.js";
 import { bytes, clock, count, dateTime, duration, ms, shorten, whole } from "../format.js";
-import { isLive, jobName, jobs, mesh, now } from "../mesh.js";
+import { isListedSince, isLive, jobName, jobs, mesh, now } from "../mesh.js";
 import { select, showPeriod, view } from "../view.js";
 import { startOf } from "../work.js";
-import { Action, Go, List, Row, useTask } from "./parts.jsx";
+import { Action, Go, List, Row } from "./parts.jsx";
 import { ExpectedStart } from "./regions.jsx";
 
 const explanations = new AnswerCache(20);
@@ -14,6 +15,11 @@ const GUEST =
 
 export const progressOf = (job) =>
   `${isLive() ? "" : "in the end "}${job.status}, ${whole(job.counts.delivered ?? 0)} of ${whole(job.shards)}`;
+
+const listed = (id) => jobs().find((job) => job.job === id);
+
+// Whether this daemon has only run shards of a job. One that it lists may be led elsewhere too.
+export const isRemote = (id) => mesh.work.jobs.get(id)?.origin === "guest" && !listed(id);
 
 // A run or a remote job has no submission time, so the time of its first shard counts.
 const submitTime = (id, submitted) =>
@@ -40,19 +46,18 @@ export function newestJobs(most) {
 }
 
 // The list of jobs can show that a job has ended before the scene has brought any of its runs.
-function periodOf(listed) {
-  if (!listed?.ended_at) return {};
-  return { from: Date.parse(listed.submitted_at) / 1000, to: Date.parse(listed.ended_at) / 1000 };
+function periodOf(job) {
+  if (!job?.ended_at) return {};
+  return { from: Date.parse(job.submitted_at) / 1000, to: Date.parse(job.ended_at) / 1000 };
 }
 
 // A job that has ended fills the axis.
 export function showJob(id) {
-  const listed = isLive() ? jobs().find((job) => job.job === id) : undefined;
-  const { from, to, origin } = mesh.work.jobs.get(id) ?? periodOf(listed);
-  const isRunning =
-    origin === "guest"
-      ? mesh.work.barsOf(id).some((bar) => !bar.code)
-      : listed?.status === "running";
+  const job = isLive() ? listed(id) : undefined;
+  const { from, to } = mesh.work.jobs.get(id) ?? periodOf(job);
+  const isRunning = isRemote(id)
+    ? mesh.work.barsOf(id).some((bar) => !bar.code)
+    : job?.status === "running";
   select("job", [id]);
   if (from && !(isLive() && isRunning)) showPeriod(from, to);
 }
@@ -116,12 +121,13 @@ function countsOf({ counts, running, failed, led_by }) {
   return failed ? `${text}, ${whole(failed)} failed` : text;
 }
 
-function originOf(id, job) {
+function originOf(id, job, openedAt) {
   if (job)
     return `Accepted by this daemon as ${id}${job.user ? ` for user ${job.user}` : ""}; results at ${job.sink_name}`;
-  return mesh.work.jobs.get(id)?.origin === "guest"
-    ? GUEST
-    : "This daemon does not list such a job. It may have been removed.";
+  if (isRemote(id)) return GUEST;
+  return isListedSince(openedAt)
+    ? "This daemon does not list such a job. It may have been removed."
+    : "Looking for the job…";
 }
 
 function JobActions({ job }) {
@@ -154,11 +160,19 @@ const details = new AnswerCache(2);
 const REFRESH_S = 5;
 const timeOf = (text) => dateTime(Date.parse(text) / 1000);
 
+// Returns the shards of a listed job as `meshd job show` has them, or only one of them.
+function shardsOf(id, shard) {
+  const job = isLive() && listed(id);
+  if (!job) return [];
+  const moment = `${mesh.scene.cursors.shards} ${Math.floor(Date.now() / 1000 / REFRESH_S)}`;
+  const version = job.status === "running" ? moment : job.ended_at;
+  const { value } = details.get(id, version, () => ask(`/v1/jobs/${encodeURIComponent(id)}`));
+  return (value?.shard_list ?? []).filter((row) => (shard ?? row.shard) === row.shard);
+}
+
 // The passes that a running job's shards wait for, or only those of one shard.
 function Passes({ job, shard }) {
-  const version = `${mesh.scene.cursors.shards} ${Math.floor(Date.now() / 1000 / REFRESH_S)}`;
-  const { value } = details.get(job, version, () => ask(`/v1/jobs/${encodeURIComponent(job)}`));
-  const rows = (value?.shard_list ?? []).filter((row) => (shard ?? row.shard) === row.shard);
+  const rows = shardsOf(job, shard);
   const passes = new Map();
   for (const { next_pass: next, shard: number, expected_at: expected } of rows) {
     if (!next) continue;
@@ -184,17 +198,30 @@ function Passes({ job, shard }) {
   );
 }
 
+const stateOf = ({ failed, code, phase, wall_ms }) =>
+  failed ? code : wall_ms ? duration(wall_ms / 1000) : phase;
+
 export function JobPanel() {
   const [id] = view.ids;
-  const job = jobs().find((each) => each.job === id);
+  const [openedAt] = useState(() => performance.now());
+  const job = listed(id);
   const isRunning = isLive() && job?.status === "running";
-  const bars = mesh.work
-    .barsOf(id)
-    .sort((a, b) => (a.code === "ok") - (b.code === "ok") || a.shard - b.shard);
+  const bars = mesh.work.barsOf(id);
+  const drawn = new Set(bars.map((bar) => bar.shard));
+  // This daemon has seen no run of a shard that waits, or that another daemon has placed.
+  const unseen =
+    drawn.size < job?.shards ? shardsOf(id).filter((row) => !drawn.has(row.shard)) : [];
+  const isDone = (each) => each.code === "ok" || each.phase === "delivered";
+  const shards = [...bars, ...unseen].sort((a, b) => isDone(a) - isDone(b) || a.shard - b.shard);
+  const link = ({ shard }, node) => (
+    <Go kind="shard" ids={[id, String(shard)]}>
+      {node ? `${shard} on ${node}` : shard}
+    </Go>
+  );
   return (
     <>
       <h2>{jobName(id)}</h2>
-      {isLive() && <p class="sub">{originOf(id, job)}</p>}
+      {isLive() && <p class="sub">{originOf(id, job, openedAt)}</p>}
       {job && (
         <p class="next">
           <b>{progressOf(job)}</b> shards delivered
@@ -209,17 +236,14 @@ export function JobPanel() {
       {job && isLive() && <JobActions job={job} />}
       <List
         title="Shards"
-        items={bars}
-        row={(bar) => (
-          <Run
-            bar={bar}
-            title={
-              <Go kind="shard" ids={[id, String(bar.shard)]}>
-                {bar.shard} on {bar.node}
-              </Go>
-            }
-          />
-        )}
+        items={shards}
+        row={(each) =>
+          each.phase ? (
+            <Row title={link(each, each.holder_name)} value={stateOf(each)} bad={each.failed} />
+          ) : (
+            <Run bar={each} title={link(each, each.node)} />
+          )
+        }
       />
     </>
   );
@@ -230,7 +254,7 @@ export function ShardPanel() {
   const bars = mesh.work.barsOf(job, shard);
   const elsewhere = !isLive()
     ? "A run does not keep the candidates of its shards."
-    : bars[0]?.origin === "guest" && GUEST;
+    : isRemote(job) && GUEST;
   const { value, error } = elsewhere
     ? { error: elsewhere }
     : explanations.get(view.ids, bars.length, () => ask(jobPath(job, "explain"), { shard }));
@@ -271,49 +295,6 @@ export function ShardPanel() {
         items={value?.others ?? []}
         row={(each) => <Row title={each.name}>{each.why}</Row>}
       />
-    </>
-  );
-}
-
-async function submit(chosen) {
-  const pathOf = (file) => file.webkitRelativePath || file.name;
-  const found =
-    [/(^|[./])job\.(toml|json)$/, /\.toml$/, /\.json$/]
-      .map((form) => chosen.map(pathOf).filter((path) => form.test(path)))
-      .find((paths) => paths.length) ?? [];
-  if (found.length !== 1)
-    throw Error(
-      `Choose one job file with the files that it names; here are ${count(found.length, "job file")}.`,
-    );
-  const files = [];
-  for (const file of chosen) {
-    const stored = await request("PUT", "/v1/blobs?temporary=true", file);
-    files.push([pathOf(file), (await stored.json()).cid]);
-  }
-  select("job", [
-    (await act("/job-files", { job: found[0], files: Object.fromEntries(files) })).job,
-  ]);
-}
-
-export function Submit() {
-  const [run, busy, outcome] = useTask();
-  function onChange({ target }) {
-    const chosen = [...target.files];
-    target.value = "";
-    if (chosen.length) run(() => submit(chosen));
-  }
-  return (
-    <>
-      <h3>Submit a job, with the files that it names</h3>
-      <label class="action">
-        Choose files
-        <input type="file" multiple disabled={busy} onChange={onChange} />
-      </label>
-      <label class="action">
-        Choose a folder
-        <input type="file" webkitdirectory disabled={busy} onChange={onChange} />
-      </label>
-      {outcome}
     </>
   );
 }

@@ -1,33 +1,26 @@
-// Why the network is as it is: the panels of a route, a pair and a node.
+// Why the network is as it is: the panels of a pair and a node.
 import { act, session } from "../api.js";
 import { fibreMs, LIGHT_KM_MS } from "../delays.js";
-import { bytes, clock, count, duration, ms, percent, whole } from "../format.js";
+import { bytes, clock, count, duration, ms, percent, whole, withClocks } from "../format.js";
 import { distance, distanceToSegment, EARTH_KM, isEclipsed } from "../maths.js";
 import { isLive, mesh } from "../mesh.js";
-import { reasonsOf, rttAt } from "../routes.js";
-import { goTo, select, view } from "../view.js";
+import { reasonsOf } from "../routes.js";
+import { select, view } from "../view.js";
 import { Action, Fault, Go, List, Row } from "./parts.jsx";
 import { Passes } from "./passes.jsx";
 import { Problems } from "./problems.jsx";
 
-const BASIS = {
-  plan: "Predicted over all satellites, with or without a daemon",
-  members: "Predicted over the nodes that are alive",
-  standing: "Predicted from the current standing links",
-  lattice: "Predicted over all satellites, around known failures",
-};
-
 const positionOf = ({ frame }, key) =>
   frame.hasOrbits && frame.index.has(key) ? frame.position(frame.index.get(key), view.t) : null;
 
-function rangeKm(snapshot, a, b) {
+export function rangeKm(snapshot, a, b) {
   const [p, q] = [a, b].map((key) => positionOf(snapshot, key));
   return p && q && distance(p, q) * EARTH_KM;
 }
 
 // The delay of the fibre between two ground stations, or null for any other pair. The plan joins
 // two stations in no other way.
-function fibreDelayMs(snapshot, a, b) {
+export function fibreDelayMs(snapshot, a, b) {
   const { frame } = snapshot;
   const areStations = [a, b].every((key) => frame.index.get(key) >= frame.satellites);
   const [p, q] = [a, b].map((key) => positionOf(snapshot, key));
@@ -47,142 +40,11 @@ const measuredOf = (link) =>
   ]
     .filter(Boolean)
     .join(", ");
-const moment = (everyS = 10) =>
+export const moment = (everyS = 10) =>
   view.playing ? Math.floor(view.t / (everyS * view.rate * mesh.scene.speed)) : view.t;
 
-// The daemon says why a path changed; here it has yet to.
-const foretold = (why) =>
-  why
-    .replace(
-      /^(.+) - (.+) ended: too low: .* over (.+), at least (.+)$/,
-      (_, a, b, place, least) => `${a === place ? b : a} sinks below ${least}° over ${place}`,
-    )
-    .replace(/^(.+) - (.+?) ended\b/, "The link of $1 and $2 ends")
-    .replace(/^(.+) - (.+) began$/, "The link of $1 and $2 opens")
-    .replace(/^became shorter$/, "Another path becomes shorter");
-
-const longerBy = (extraMs) =>
-  `${Math.abs(extraMs).toFixed(2)} ms ${extraMs < 0 ? "shorter" : "longer"}`;
-
-// Says which failure a route of a lattice avoids, and what that costs.
-function Repair({ span, snapshot }) {
-  const failed = span.instead_of.find((key) => snapshot.nodes.get(key)?.state);
-  return (
-    <p class="next">
-      <b>Repaired</b> around {failed ? <Go kind="node" ids={[failed]} /> : "a failed link"}
-      <span class="sub block">{longerBy(span.longer_ms)} than the failed path</span>
-    </p>
-  );
-}
-
-export function RoutePanel({ route, snapshot }) {
-  const { span, ends, latest, basis } = route;
-  const path = span?.path ?? [];
-  const [next, ...later] = route.changes.filter((each) => each.begin_s > view.t);
-  const reasons =
-    path.length && basis !== "standing" ? reasonsOf(ends, view.t, [path, moment(120)]) : {};
-  const then = (each) =>
-    each.path.length ? `${count(each.path.length - 1, "hop")}, ${ms(each.rtt_ms)}` : "no route";
-  const hop = (a, b) => {
-    const [link, km] = [snapshot.link(a, b), rangeKm(snapshot, a, b)];
-    if (link?.full_ms?.[a] >= 0) return <b class="bad">full, {ms(link.full_ms[a], 0)} wait</b>;
-    if (link?.standing) return ms((link.rtt_ms ?? 0) / 2);
-    const fibre = fibreDelayMs(snapshot, a, b);
-    return fibre ? `fibre, ${ms(fibre)}` : km ? ms(km / LIGHT_KM_MS) : "link";
-  };
-  return (
-    <>
-      <h2>
-        {ends[0]} to {ends[1]}
-      </h2>
-      {!span && <p class="sub">{route.error ?? "Following the route…"}</p>}
-      {span && !path.length && (
-        <p class="next">
-          <b>No route</b>
-          <br />
-          {span.why}
-        </p>
-      )}
-      {path.length > 0 && (
-        <p class="big">
-          {rttAt(span, view.t).toFixed(1)}
-          <small>ms round trip</small>
-        </p>
-      )}
-      <p class="sub">{BASIS[basis]}</p>
-      {latest && (
-        <p>
-          <b>{ms(latest[1])} measured</b>
-          {latest[2] ? "" : " one way"}, at {clock(latest[0])}
-        </p>
-      )}
-      <p class="sub">{route.note}</p>
-      {path.length > 0 && span.instead_of && <Repair span={span} snapshot={snapshot} />}
-      {next && (
-        <p class="next">
-          <button class="go" onClick={() => goTo(next.begin_s + 0.002)}>
-            <b>Changes in {duration(next.begin_s - view.t)}</b>, at {clock(next.begin_s)}
-          </button>
-          <br />
-          {foretold(next.why)}
-          <span class="sub block">Then {then(next)}</span>
-        </p>
-      )}
-      {route.steadyUntil > view.t && (
-        <p class="sub">
-          No change is predicted for the next {duration(route.steadyUntil - view.t)}.
-        </p>
-      )}
-      {path.length > 0 && <h3>{count(path.length - 1, "hop")}, one way</h3>}
-      <ol class="hops">
-        {path.map((key, k) => (
-          <li class={ends.includes(key) ? "end" : ""}>
-            <Go kind="node" ids={[key]} />
-            {path[k + 1] && (
-              <Go kind="pair" ids={[key, path[k + 1]]}>
-                <span>{hop(key, path[k + 1])}</span>
-              </Go>
-            )}
-          </li>
-        ))}
-      </ol>
-      {reasons.value && (
-        <>
-          <h3>Next best</h3>
-          <p>
-            {reasons.value.longer_ms === null
-              ? "There is no other path."
-              : longerBy(reasons.value.longer_ms)}
-          </p>
-          <p class="sub">
-            {reasons.value.next_best.slice(1, -1).map((key, k) => (
-              <>
-                {k ? " › " : ""}
-                <Go kind="node" ids={[key]} />
-              </>
-            ))}
-          </p>
-        </>
-      )}
-      <List
-        title="Later changes"
-        items={later}
-        row={(each) => (
-          <Row
-            title={
-              <button class="go" onClick={() => goTo(each.begin_s + 0.002)}>
-                {clock(each.begin_s)}
-              </button>
-            }
-            value={then(each)}
-          >
-            {foretold(each.why)}
-          </Row>
-        )}
-      />
-    </>
-  );
-}
+// A daemon explains with the nodes and links of the present, which may not be those at the cursor.
+export const isBeforeChange = () => isLive() && !view.live && view.t < mesh.topologyTimes.at(-1);
 
 // A report has no server to ask, and says what the page can see for itself.
 function whyLinked(snapshot, [a, b], state) {
@@ -191,11 +53,12 @@ function whyLinked(snapshot, [a, b], state) {
   if (![a, b].every((key) => snapshot.frame.index.has(key)))
     return "They are not both in the contact plan. To link them, use meshd connect.";
   const [p, q] = [a, b].map((key) => positionOf(snapshot, key));
-  if (session.answers && state !== "Not linked") return "The plan has a contact between them.";
+  if ((session.answers || isBeforeChange()) && state !== "Not linked")
+    return "The plan has a contact between them.";
   if (session.answers && p && distanceToSegment([0, 0, 0], p, q) < 0.996)
     return "The Earth is between them.";
   const { value, error } = reasonsOf([a, b], view.t, [state, moment()]);
-  return error ?? value?.link;
+  return error ?? withClocks(value?.link ?? "", view.t);
 }
 
 export function PairPanel({ snapshot }) {

@@ -3,7 +3,7 @@ import { act, session } from "../api.js";
 import { clock, count, ms } from "../format.js";
 import { isLive, jobs, mesh } from "../mesh.js";
 import { goTo } from "../view.js";
-import { idAndTime, progressOf, showJob, Submit } from "./jobs.jsx";
+import { idAndTime, isRemote, progressOf, showJob } from "./jobs.jsx";
 import { slotsOf, stateOf } from "./network.jsx";
 import { Go, List, Row, useTask } from "./parts.jsx";
 import { Passes } from "./passes.jsx";
@@ -11,6 +11,7 @@ import { Problems } from "./problems.jsx";
 import { RegionsLink } from "./regions.jsx";
 import { Residents } from "./residents.jsx";
 import { Services } from "./services.jsx";
+import { Submit } from "./submit.jsx";
 
 const roomOf = (node) =>
   [node.slots && slotsOf(node), node.gpus && count(node.gpus, "GPU")].filter(Boolean).join(", ");
@@ -36,7 +37,7 @@ function Connect() {
           placeholder="what meshd id --address prints"
           required
         />
-        <button class="action" disabled={busy}>
+        <button class="action" aria-disabled={busy}>
           Connect
         </button>
       </form>
@@ -50,7 +51,7 @@ export function Overview({ snapshot }) {
   const nodes = [...snapshot.nodes.values()].sort(
     (a, b) => !stateOf(a) - !stateOf(b) || (b.allocated ?? 0) - (a.allocated ?? 0),
   );
-  const guests = [...mesh.work.jobs].filter(([, job]) => job.origin === "guest").reverse();
+  const guests = [...mesh.work.jobs.keys()].filter(isRemote).reverse();
   const named = (ids, value) => (
     <Row
       value={value}
@@ -144,7 +145,7 @@ export function Overview({ snapshot }) {
       <List
         title="Remote jobs that ran shards here"
         items={guests}
-        row={([id]) => (
+        row={(id) => (
           <Row title={job(id)}>
             <small>{idAndTime(id)}</small>
           </Row>

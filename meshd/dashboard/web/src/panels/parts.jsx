@@ -41,9 +41,11 @@ export function List({ title, items, row, atFirst = ROWS_AT_FIRST, children }) {
 }
 
 // Returns a function that runs a task, whether one runs, and a line with what came of it.
+// Its button must not be disabled meanwhile, because that would take away its focus.
 export function useTask() {
   const [state, setState] = useState({});
   async function run(task) {
+    if (state.busy) return;
     setState({ busy: true, text: "Working…" });
     try {
       setState({ text: await task() });
@@ -68,8 +70,8 @@ export function Action({ task, question, children }) {
     <>
       <button
         class="action"
-        disabled={busy}
-        onClick={() => (!question || confirm(question)) && run(task)}
+        aria-disabled={busy}
+        onClick={() => (busy || !question || confirm(question)) && run(task)}
       >
         {children}
       </button>
