@@ -187,7 +187,9 @@ def queue_waits(
     for ahead, (*_, run) in enumerate(sorted(ranked), start=len(running)):
         plan.place(run.size, run.work_ns)
         starts_at = None if is_overdue else now + plan.starts_ns
-        yield run.key, Wait(run.awaited, node, starts_at, ahead, len(jobs))
+        has_gpu = used.gpu_mb + run.size.gpu_mb <= ALL_GPUS
+        awaited = Awaited.SLOT if has_gpu and used.slots + run.slots > slots else run.awaited
+        yield run.key, Wait(awaited, node, starts_at, ahead, len(jobs))
         jobs.add(run.key[0])
 
 

@@ -14,7 +14,9 @@ from meshd.core.residents import StartResident, StopResident
 from meshd.node.requests.context import CallContext, EventClock
 from meshd.node.requests.job_waits import JobWaits
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.placement.queue_forecast import NodeRun, queue_waits
 from meshd.scheduler.placement.queue_room import GPU_QUEUE_MAX
+from meshd.scheduler.placement.wait import Awaited
 from protocols.errors import MeshError
 from protocols.features import NODE_FEATURES, V12
 from protocols.gpus import GpuDemand, NodeGpus, gpus_in, installed_gpus_in
@@ -368,3 +370,11 @@ def test_a_service_finds_the_node_whose_gpu_is_free(free, holder, tmp_path, monk
         ]
     """)
     assert outcome.counters["service_turns"] == 3
+
+
+@pytest.mark.parametrize(("gpu_share", "awaited"), [(0.5, Awaited.SLOT), (1, Awaited.GPU)])
+def test_a_shard_for_which_a_gpu_is_free_waits_only_for_a_slot(gpu_share, awaited):
+    queued = NodeRun(("job", 1), 5, None, 1, 10, gpu_share=gpu_share)
+    running = queued._replace(key=("job", 0), ends_at=10)
+    ((_, wait),) = queue_waits("node", [running, queued], slots=1, now=0)
+    assert wait.reason is awaited

@@ -220,7 +220,12 @@ export class Axis {
       .filter(([at]) => from <= at && at <= to)
       .map(([at, ms, isRound]) => [at, isRound ? ms : 2 * ms]);
     const predicted = spans.flatMap((span) => [span.rtt_ms, span.rtt_end_ms]);
-    this.#text(g, "Round trip", this.left - 12, (TRIP_TOP + TRIP_BOTTOM) / 2);
+    this.#text(
+      g,
+      this.left < 100 ? "RTT" : "Round trip",
+      this.left - 12,
+      (TRIP_TOP + TRIP_BOTTOM) / 2,
+    );
     if (!spans.length) return;
     const sorted = dots.map(([, ms]) => ms).sort((a, b) => a - b);
     const limit = 2 * Math.max(...predicted, sorted.length > 2 ? sorted[sorted.length >> 1] : 0);

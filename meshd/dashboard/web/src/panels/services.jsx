@@ -32,9 +32,9 @@ function Model({ model, node }) {
         items={model.clients}
         row={(row) => (
           <Row title={node(row.node_name)} value={count(row.answers, "answer")}>
-            {row.served_by && `from ${row.served_by}; `}
-            {count(row.hand_overs, "handover")}
-            {row.hand_overs > 0 && `, the longest gap ${ms(row.gap_ms_max, 0)}`}
+            {row.served_by && `from ${row.served_by}`}
+            {row.hand_overs > 0 &&
+              `${row.served_by ? "; " : ""}${count(row.hand_overs, "handover")}, the longest gap ${ms(row.gap_ms_max, 0)}`}
           </Row>
         )}
       />
