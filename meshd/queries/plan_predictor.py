@@ -256,7 +256,7 @@ class PlanPredictor(Predictor):
     def route_spans(self, ends: Pair, window: Span) -> list[RouteSpan]:
         """Return the paths that `meshd route --timeline` shows, split into short spans."""
         answer, shown, _ = self.timeline(ends, window, RouteQuery())
-        spans = []
+        spans: list[RouteSpan] = []
         for interval, row in zip(shown.intervals, answer["changes"], strict=True):
             if not interval.path:
                 spans += self._waiting_spans(ends, (interval.begin, interval.finish), row["why"])

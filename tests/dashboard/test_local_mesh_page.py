@@ -2,9 +2,7 @@
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, Page, expect
@@ -13,33 +11,12 @@ from meshd.orbits.sky import parse_time
 from protocols.types import SECOND
 from tests.cli.conftest import meshd, up
 from tests.dashboard.browser import click, daemon, find, visit, wait
+from tests.dashboard.local_mesh import LocalMesh
 from tests.dashboard.page_client import client_of
 from tests.dashboard.page_layout import drawn_texts
 from tests.patience import until
 
 pytestmark = pytest.mark.long
-
-
-@dataclass(frozen=True)
-class LocalMesh:
-    """A mesh from `meshd local up`. Commands and the page talk to its first node."""
-
-    folder: Path
-
-    def run(self, *words: str) -> Any:
-        result = meshd(*words, "--json", MESHD_HOME=str(self.folder))
-        assert result.code == 0, result
-        return result.json
-
-    def address(self, *flags: str) -> str:
-        return self.run("dashboard", "--no-open", "--port", "0", *flags)["address"]
-
-    def status_of(self, job: str) -> str:
-        return next(row["status"] for row in self.run("job", "ls") if row["job"] == job)
-
-    def faults(self) -> list[list[str]]:
-        links = self.run("local", "ls")["links"]
-        return sorted(sorted(link["between"]) for link in links if link["fault"])
 
 
 @pytest.fixture(scope="module")

@@ -18,8 +18,8 @@ from sim.experiment import prepare
 from sim.scenario.files import ScenarioFile, parse_scenario
 from tests.cli.conftest import meshd
 from tests.dashboard.browser import find, visit, wait
+from tests.dashboard.local_mesh import LocalMesh
 from tests.dashboard.page_layout import cut_parts, drawn_texts
-from tests.dashboard.test_local_mesh_page import LocalMesh
 from tests.patience import until
 
 pytestmark = pytest.mark.long

@@ -294,7 +294,7 @@ class ShardDispatcher:
             job = self._store.running.get(inputs.job)
             booking = self._broker.advance(node, (inputs.job, inputs.shard), left_bytes, now)
             if job and booking:
-                job.watches[inputs.shard].booking = booking
+                job.watches[inputs.shard].on_rebooked(booking)
 
     def _book_link(
         self, job: ActiveJob, placement: ShardPlacement, node: NodeId, now: Instant

@@ -66,6 +66,9 @@ class ShardWatch:
         self.quiet_presence = None
         self.awaiting_input = awaits_input
 
+    def on_rebooked(self, booking: Booking) -> None:
+        self.booking = booking
+
     def make_quiet(self, presence_at: Instant) -> None:
         self.quiet_presence = presence_at
 
