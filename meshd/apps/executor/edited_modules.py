@@ -17,6 +17,8 @@ from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 
+from meshd.apps.executor.worker.definitions import code_within
+
 _PYC_HEADER_BYTES = 16
 """Length of the header of a file of cached bytecode (PEP 552)."""
 
@@ -32,7 +34,7 @@ def is_edited(module: ModuleType, path: str, source: bytes) -> bool:
             code = compile(source, path, "exec", dont_inherit=True)
     except SyntaxError, ValueError:
         return True
-    compiled = set(_code_within(code))
+    compiled = set(code_within(code))
     # A reload keeps the functions that were deleted from the file, so those prove nothing.
     names = {each.co_qualname for each in compiled} - {"<lambda>"}
     loaded = (each for each in _loaded_code(module) if each.co_filename == path)
@@ -53,13 +55,6 @@ def _process_start() -> int:
         booted_at = time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
         return booted_at + (ticks + 1) * 10**9 // os.sysconf("SC_CLK_TCK")
     return 0
-
-
-def _code_within(code: CodeType) -> Iterator[CodeType]:
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield constant
-            yield from _code_within(constant)
 
 
 def _loaded_code(module: ModuleType) -> Iterator[CodeType]:

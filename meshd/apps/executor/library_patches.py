@@ -11,6 +11,7 @@ from collections.abc import Container, Iterable, Iterator
 from functools import lru_cache
 from types import CodeType, FunctionType, ModuleType
 
+from meshd.apps.executor.worker.definitions import code_within
 from meshd.apps.executor.worker.places import library_place
 
 CODES_MAX = 256
@@ -51,9 +52,7 @@ def script_code() -> list[CodeType]:
         if frame.f_globals is script:
             codes.append(frame.f_code)
         frame = frame.f_back
-    for code in codes:  # The list grows.
-        codes.extend(each for each in code.co_consts if isinstance(each, CodeType))
-    return codes
+    return [each for code in codes for each in code_within(code)]
 
 
 def assigned_by_script() -> Iterator[tuple[str, str]]:

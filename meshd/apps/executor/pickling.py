@@ -361,16 +361,15 @@ def _collect_value(value: object, owner: FunctionType, inputs: list[object]) -> 
 @lru_cache(FUNCTIONS_MAX)
 def _names_in(code: CodeType) -> tuple[str, ...]:
     """Return the global and attribute names that code uses, including those of nested functions."""
-    nested = (_names_in(each) for each in code.co_consts if isinstance(each, CodeType))
-    return tuple(dict.fromkeys([*code.co_names, *(name for names in nested for name in names)]))
+    names = (name for each in definitions.code_within(code) for name in each.co_names)
+    return tuple(dict.fromkeys(names))
 
 
 @lru_cache(FUNCTIONS_MAX)
 def _assigns_cells(code: CodeType) -> bool:
     """Return whether code may assign a `nonlocal` variable, which gives its function state."""
-    nested = (each for each in code.co_consts if isinstance(each, CodeType))
-    operations = {dis.opname[operation] for operation in code.co_code[::2]}
-    return bool(operations & {"STORE_DEREF", "DELETE_DEREF"}) or any(map(_assigns_cells, nested))
+    operations = (x for each in definitions.code_within(code) for x in each.co_code[::2])
+    return any(dis.opname[each] in ("STORE_DEREF", "DELETE_DEREF") for each in operations)
 
 
 def duration_key(function: object) -> Hashable:

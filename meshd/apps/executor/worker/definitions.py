@@ -85,6 +85,14 @@ def load_results(data: bytes, own: Mapping[str, Any]) -> Any:
         _PREFERRED.reset(previous)
 
 
+def code_within(code: CodeType) -> Iterator[CodeType]:
+    """Yield a code object, and those of the functions and classes that are nested in it."""
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from code_within(constant)
+
+
 def named_in(script: dict[str, Any], name: str) -> Any:
     """Return the object that has a qualified name among a script's globals, or None."""
     first, *rest = name.split(".")

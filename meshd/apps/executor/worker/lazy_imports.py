@@ -6,8 +6,10 @@ import types
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from types import CodeType, FunctionType
+from types import FunctionType
 from typing import Any
+
+from .definitions import code_within
 
 LAZY_IMPORT: Any = getattr(types, "LazyImportType", None)
 """The type of a global whose `lazy import` has not happened yet, or None before Python 3.15."""
@@ -15,7 +17,7 @@ LAZY_IMPORT: Any = getattr(types, "LazyImportType", None)
 
 def resolve_imports(function: FunctionType) -> None:
     """Import the modules and submodules that a function names, as far as this process has them."""
-    names = _names_in(function.__code__)
+    names = {name for code in code_within(function.__code__) for name in code.co_names}
     for name in names:
         if type(function.__globals__.get(name)) is LAZY_IMPORT:
             function.__globals__[name] = resolved(function.__globals__.get(name))
@@ -38,8 +40,3 @@ def import_of(name: str, value: object) -> tuple[Callable[[str], object], str]:
     """Return the call with which a worker imports a global that its caller cannot import."""
     target = repr(value).split("'")[1]
     return __import__ if target.partition(".")[0] == name else pkgutil.resolve_name, target
-
-
-def _names_in(code: CodeType) -> set[str]:
-    nested = (_names_in(each) for each in code.co_consts if isinstance(each, CodeType))
-    return set(code.co_names).union(*nested)
