@@ -29,6 +29,7 @@ from meshd.apps.executor.worker.fingerprints import (
 )
 from meshd.apps.executor.worker.frames import PACKAGE
 from meshd.apps.executor.worker.importer import working_folders
+from meshd.apps.executor.worker.lazy_annotations import copy_of
 from meshd.apps.executor.worker.lazy_imports import LAZY_IMPORT
 from meshd.apps.executor.worker.manifests import (
     RECHECKED_BYTES_MAX,
@@ -338,7 +339,8 @@ class VariableSnapshot:
         if self._entries[item.key].shape:
             value = contents_of(value).copy() if item.contents is None else item.contents
         elif type(value) is FunctionType and name_of(value, self._names) == item.variable:
-            value = _nameless_copy(value)
+            # A patch has taken the name of the original, for which `pickle` would mistake it.
+            value = copy_of(value)
         try:
             data = self._dump(value, self._substitute(item, value))
         except Exception as error:  # noqa: BLE001 (pickling runs the user's code)
@@ -381,16 +383,6 @@ def _is_replaced(item: _Item) -> bool:
     if not local or issubclass(type(local.value), str | Path):
         return False
     return class_names(local.value).isdisjoint(LOCKS)
-
-
-def _nameless_copy(function: FunctionType) -> FunctionType:
-    """Copy a patch that has taken the name of the original, for which `pickle` would mistake it."""
-    parts = (function.__globals__, None, function.__defaults__, function.__closure__)
-    copy = FunctionType(function.__code__, *parts, function.__kwdefaults__)
-    vars(copy).update(vars(function))
-    for label in ("__name__", "__qualname__", "__module__", "__doc__"):
-        setattr(copy, label, getattr(function, label))
-    return copy
 
 
 def _import_root(module: str) -> str:

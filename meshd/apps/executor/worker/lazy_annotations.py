@@ -20,13 +20,19 @@ def annotations_of(definition: Any) -> Any:
         return get_annotations(definition, format=Format.STRING)
 
 
+def copy_of(function: FunctionType) -> FunctionType:
+    """Return a copy of a function without its annotations, which shares its variables."""
+    copy = FunctionType(function.__code__, function.__globals__, closure=function.__closure__)
+    for name in ("name", "qualname", "module", "doc", "defaults", "kwdefaults", "dict"):
+        setattr(copy, f"__{name}__", getattr(function, f"__{name}__"))
+    return copy
+
+
 def with_annotations(function: FunctionType) -> FunctionType:
     """Return a copy of a function with evaluated annotations, or itself if it defers none."""
     if getattr(function, "__annotate__", None) is None:
         return function
-    copy = FunctionType(function.__code__, function.__globals__, closure=function.__closure__)
-    for name in ("name", "qualname", "module", "doc", "defaults", "kwdefaults", "dict"):
-        setattr(copy, f"__{name}__", getattr(function, f"__{name}__"))
+    copy = copy_of(function)
     copy.__annotations__ = annotations_of(function)
     return copy
 
