@@ -18,10 +18,8 @@ from .frames import FILE_PART_BYTES, FROM_JOB, FileChange, FrameKind
 from .importer import HOLLOW
 from .lookups import READS, Lookups, is_read
 from .pipe import Pipe
+from .probes import KERNEL_FOLDERS
 from .stray_files import NAMINGS, StrayFiles, written_path
-
-_SYSTEM = ("/dev/", "/proc/", "/sys/")
-"""The folders whose entries are not ordinary files."""
 
 _AUDITED = READS | NAMINGS | {"os.rename", "os.remove"}
 """The audit events that concern files."""
@@ -95,16 +93,15 @@ class WorkerFolder:
     def __init__(self, pipe: Pipe, lookups: Lookups, private: tuple[str, ...]) -> None:
         self._pipe = pipe
         self._lookups = lookups
-        self._private_folders = private
         self._strays = StrayFiles(private)
         self._root = str(Path.cwd()).rstrip("/")
         self._inotify = _Inotify()
         self._files: dict[str, _Known] = {}
         self._folders: dict[str, set[str]] = {}
         """The paths of the entries of each known folder."""
-        self._private: tuple[str, ...] = _SYSTEM
-        self._image: tuple[str, ...] = ()
-        """The folders of a container image, if the worker's folder is that image's root."""
+        apart = (f"{folder}/" for folder in private if not self._root.startswith(folder))
+        self._ignored: tuple[str, ...] = (*KERNEL_FOLDERS, *apart)
+        """The folders whose files never come back, such as those of a container image."""
         self._replaced: set[str] = set()
         self._appending: set[str] = set()
         self._is_scanning = False
@@ -115,13 +112,10 @@ class WorkerFolder:
 
     def install(self) -> None:
         """Record the job's files, and start to watch what calls look for and save."""
-        for folder in self._private_folders:
-            if not self._root.startswith(folder):
-                self._private += (f"{folder}/",)
-        if not self._root:
+        if not self._root:  # The worker's folder is the root of an image.
             own = {"in", "out", "files", *(entry.name for entry in Path("files").glob("*"))}
             folders = (each for each in Path.cwd().iterdir() if each.is_dir())
-            self._image = tuple(f"{each}/" for each in folders if each.name not in own)
+            self._ignored += tuple(f"{each}/" for each in folders if each.name not in own)
         for path, status in list(self._differences(self._root)):
             if status is not None and stat.S_ISREG(status.st_mode):
                 self._remember(path, status, FROM_JOB)
@@ -138,9 +132,7 @@ class WorkerFolder:
         elif is_read(event, arguments):
             self._lookups.audit(event, arguments)
         elif path := written_path(event, arguments):
-            if path.startswith(f"{self._root}/") and not path.startswith(
-                self._private + self._image
-            ):
+            if path.startswith(f"{self._root}/") and not path.startswith(self._ignored):
                 self._note_write(path, arguments[2] if event == "open" else os.O_TRUNC)
             else:
                 self._strays.on_write(path)
@@ -187,7 +179,7 @@ class WorkerFolder:
 
     def _differences(self, path: str) -> Iterator[tuple[str, os.stat_result | None]]:
         """Yield each new or changed path at or below `path`, and with None each deleted one."""
-        if f"{path}/".startswith(self._private + self._image) or path.endswith("/__pycache__"):
+        if f"{path}/".startswith(self._ignored) or path.endswith("/__pycache__"):
             return
         status = None
         with suppress(OSError):

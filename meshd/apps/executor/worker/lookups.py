@@ -13,7 +13,7 @@ from typing import Any
 from .environment import GUARD
 from .frames import Lookup
 from .importer import HOLLOW, CopyImporter
-from .probes import is_called_by_user, watch_probes
+from .probes import KERNEL_FOLDERS, is_called_by_user, watch_probes
 
 MISSED_MAX = 65_536
 """Maximum number of paths that a worker remembers as looked for in vain, oldest forgotten first."""
@@ -27,7 +27,7 @@ GLOBS = ("glob.glob", "pathlib.Path.glob")
 READS = frozenset({"open", "os.listdir", "os.scandir", *GLOBS})
 """The audit events with which code looks for files."""
 
-_SYSTEM = ("/dev/", "/proc/", "/sys/", "/usr/", "/bin/", "/sbin/", "/lib/", "/lib64/")
+_SYSTEM = (*KERNEL_FOLDERS, "/usr/", "/bin/", "/sbin/", "/lib/", "/lib64/")
 """The folders that describe a machine, in which a worker's own answers are the right ones."""
 
 _FILE_MODULES = frozenset(
@@ -95,7 +95,7 @@ class Lookups:
 
     def _is_inside(self, path: str) -> bool:
         """Return whether an absolute path is in the folder that stands for the caller's."""
-        others = (self._home, self._temporary, *_SYSTEM[:3])
+        others = (self._home, self._temporary, *KERNEL_FOLDERS)
         return f"{path}/".startswith(self._root) and not f"{path}/".startswith(others)
 
     def _spellings(self, name: str, path: str) -> list[str]:

@@ -9,6 +9,9 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
+KERNEL_FOLDERS = ("/dev/", "/proc/", "/sys/")
+"""The folders whose entries are not ordinary files."""
+
 _STANDARD_LIBRARY = (f"{Path(os.__file__).parent}/", "<frozen ")
 """The beginnings of the file names of the standard library's code."""
 

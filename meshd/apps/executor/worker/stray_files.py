@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from .probes import is_called_by_user
+from .probes import KERNEL_FOLDERS, is_called_by_user
 
 CANDIDATES_MAX = 1_000
 """Maximum number of written paths that are checked after a call."""
@@ -49,7 +49,7 @@ def written_path(event: str, arguments: tuple[Any, ...]) -> str:
     if event == "open" or arguments[-1] == -1:  # Otherwise it has a `dir_fd`.
         with suppress(TypeError, ValueError, OSError):  # The argument may be a descriptor.
             path = os.path.realpath(os.fsdecode(arguments[event == "os.rename"]))
-            if "/__pycache__/" not in path and not path.startswith(("/dev/", "/proc/", "/sys/")):
+            if "/__pycache__/" not in path and not path.startswith(KERNEL_FOLDERS):
                 return path
     return ""
 
