@@ -14,7 +14,7 @@ from meshd.client.options.naming import reworded
 from meshd.client.options.resident import ResidentRunOptions
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.file import ProjectFile, ProjectTable
-from meshd.client.project.files import project_files
+from meshd.client.project.files import project_files, with_own_wheels
 from meshd.client.project.metadata import dependency_warnings, metadata_file, python_warnings
 from meshd.client.resident_program import Program, as_names, as_paths, build_resident
 from meshd.host.jobfiles.build import BuiltJob
@@ -81,7 +81,7 @@ class ResidentProject:
         exclude = as_names(options.pop("exclude", ()))
         names = [*map(str, as_paths(options.get("files", ()))), *self._own_script()]
         wanted = as_paths(options.get("requirements", ()))
-        options["requirements"] = [self._wheel_path(each) for each in wanted]
+        options["requirements"] = with_own_wheels(self.folder, wanted)
         generated: dict[str, bytes] = {}
         if found := self._find_package():
             root, package = found
@@ -107,10 +107,6 @@ class ResidentProject:
         """Return the program of a command if it is given as ./PROGRAM, which then travels too."""
         words = list(self.program) if isinstance(self.program, list | tuple) else []
         return [word for word in words[:1] if word[:2] == "./" and (self.folder / word).is_file()]
-
-    def _wheel_path(self, requirement: StrPath) -> str:
-        is_own = str(requirement).endswith(".whl") and (self.folder / requirement).is_file()
-        return str(self.folder / requirement if is_own else requirement)
 
     def _find_package(self) -> tuple[str, str] | None:
         """Return the import root and the file or folder of the program's top-level package.

@@ -1,6 +1,6 @@
 """Chooses the files of a project that are sent with a program."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path, PurePosixPath
 
@@ -8,6 +8,14 @@ from meshd.base.names import some_names
 from meshd.host.jobfiles.named_files import collect_files, expand_wildcards
 from protocols.errors import InputError
 from protocols.faults import KeyFault
+
+
+def with_own_wheels(folder: Path, requirements: Iterable[object]) -> list[str]:
+    """Return requirements in which each wheel of a project has its path from here."""
+    return [
+        str(folder / each) if each.endswith(".whl") and (folder / each).is_file() else each
+        for each in map(str, requirements)
+    ]
 
 
 def project_files(

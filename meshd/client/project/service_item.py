@@ -14,6 +14,7 @@ from meshd.client.connection import Client
 from meshd.client.options.program import job_keys, program_keys
 from meshd.client.options.service import ServiceOptions
 from meshd.client.project.described import DescribedWork
+from meshd.client.project.files import with_own_wheels
 from meshd.client.project.item import ItemPlan, Planning, Record
 from meshd.client.project.metadata import dependency_warnings, python_warnings
 from meshd.client.saved_state import download_state, ids_beside
@@ -259,12 +260,7 @@ def _build_with_packages(
     client.machine.require_installation("requirements")
     built = build(check_generated_job(keys, work.folder, "the job", work.name))
     built.spec["python"] = python_version()
-    packages = [
-        str(work.folder / each)
-        if each.endswith(".whl") and (work.folder / each).is_file()
-        else each
-        for each in work.options.job.packages or ()
-    ]
+    packages = with_own_wheels(work.folder, work.options.job.packages or ())
     folder = work.folder.absolute() if work.table else None
     add_requirements(client, built, packages, folder=folder, is_portable=True, warn=warn)
     return built
