@@ -59,7 +59,6 @@ class ProjectPlan:
     """The differences between a project and a mesh, each of which has passed a dry run."""
 
     planning: Planning
-    name: str | None
     items: list[ItemPlan] = field(default_factory=list)
 
     @classmethod
@@ -69,8 +68,9 @@ class ProjectPlan:
         Raises:
             MeshError: With the code of the first item that fails, and the messages of all.
         """
-        plan = cls(planning, planning.project)
+        plan = cls(planning)
         plan._check_file(prune=prune)
+        project = planning.project
         errors: list[MeshError] = []
         for kind in _MODULES:
             tables = planning.file.tables[kind]
@@ -81,7 +81,7 @@ class ProjectPlan:
                 with _collecting(errors, kind, name):
                     plan.items.append(plan._compare(ItemPlan(kind, name), listing.get(name)))
             for name, present in listing.items():
-                if name not in tables and plan.name and present["project"] == plan.name:
+                if name not in tables and project and present["project"] == project:
                     plan._add_unlisted(ItemPlan(kind, name, is_listed=False), present, prune=prune)
         _raise_all([*errors, *_overruns(plan.items)])
         return plan
@@ -118,7 +118,7 @@ class ProjectPlan:
 
     def to_record(self) -> Record:
         return {
-            "project": self.name,
+            "project": self.planning.project,
             "changed": any(item.action != "none" for item in self.items),
             "needs_attention": any(item.attention for item in self.items),
             "items": [item.to_record() for item in self.items],
@@ -127,7 +127,7 @@ class ProjectPlan:
     def _check_file(self, *, prune: bool) -> None:
         file = self.planning.file
         fault = ""
-        if prune and not self.name:
+        if prune and not self.planning.project:
             fault = "pruning needs the project's name; set `name` in the table [project]"
         elif not prune and not any(file.tables.values()):
             fault = "it describes no work; add a table such as [tool.meshd.resident.NAME]"
@@ -151,10 +151,9 @@ class ProjectPlan:
     def _compare(self, item: ItemPlan, present: Record | None) -> ItemPlan:
         module = _MODULES[item.kind]
         item.waiting = module.waiting(present) if present else []
-        if not (
-            present and _is_commanded_here(present) and self.planning.is_foreign(item, present)
-        ):
-            module.plan(self.planning, item, present)
+        if present and _is_commanded_here(present) and self.planning.is_foreign(item, present):
+            return item
+        module.plan(self.planning, item, present)
         return item
 
     def _add_unlisted(self, item: ItemPlan, present: Record, *, prune: bool) -> None:
