@@ -64,7 +64,7 @@ class CallerEnvironment:
         self._given = given
         self._defaults = defaults
         self._secrets: dict[str, bytes] = {}
-        self.rules = EnvironmentRules({}, (), (), ())
+        self.rules = EnvironmentRules()
         """The result of the latest call of `survey`."""
 
     def survey(self, sources: Iterable[bytes]) -> tuple[object, ...]:

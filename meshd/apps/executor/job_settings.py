@@ -2,7 +2,7 @@
 
 import pickle
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from meshd.apps.executor.fresh_import import compare_with_fresh_import
@@ -61,7 +61,7 @@ def collect_settings(
     refused = sorted(imported.keys() - reached)
     rules = environment.survey(_sources(modules))
     inheritance.warn_of_what_stays()
-    settings = _changed_options(inheritance, texts, lambda value: dump(value, None))
+    settings = _changed_options(inheritance, texts, dump)
     snapshot = VariableSnapshot(imported, own, environment, dump, {})
     snapshot.take(reached)
     snapshot.take_patches(
@@ -89,7 +89,7 @@ def _is_named(module: str, texts: Sequence[bytes]) -> bool:
 
 
 def _changed_options(
-    inheritance: Inheritance, texts: Sequence[bytes], dump: Callable[[object], bytes]
+    inheritance: Inheritance, texts: Sequence[bytes], dump: Dump
 ) -> dict[str, bytes | str]:
     """Return the pickles of the changed options of libraries, and of a time zone that was set."""
     options: dict[str, bytes | str] = {}
@@ -100,7 +100,7 @@ def _changed_options(
         if is_used or (name == "time zone" and inheritance.environment.has_set_zone()):
             try:
                 if value := setting.read(sys.modules[library]):
-                    options[name] = dump(value)
+                    options[name] = dump(value, None)
             except Exception as error:  # noqa: BLE001 (reading and pickling run the library's code)
                 options[name] = str(error)
     return options

@@ -133,7 +133,7 @@ def _initialize(initializer: Callable[..., object], arguments: tuple[Any, ...]) 
 
 def _fail(error: BaseException, message: str) -> NoReturn:
     sys.stdout.flush()
-    traceback.print_exception(type(error), error, error.__traceback__)
+    traceback.print_exception(error)
     sys.exit(message)
 
 
@@ -145,9 +145,7 @@ def _apply(function: Callable[[Any], Any], items: list[Any]) -> list[Any]:
             value = function(item)
             values.append(value if type(value) in PLAIN_TYPES else _Snapshot(value))
         except BaseException as error:  # noqa: BLE001 (even sys.exit(0) must fail the shard)
-            brief = reprlib.Repr()
-            brief.maxstring = 200
-            brief.maxother = 200
+            brief = reprlib.Repr(maxstring=200, maxother=200)
             _fail(error, f"the function failed on item {index} of its batch: {brief.repr(item)}")
     return values
 
