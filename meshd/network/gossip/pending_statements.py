@@ -6,6 +6,7 @@ known. Gossip may deliver the statement first, and then it waits here.
 
 from typing import NamedTuple
 
+from meshd.base.lru import keep_latest
 from meshd.core import Effect, Note
 from meshd.core.roster import StatementEntry
 from meshd.core.trust.trust import UNKNOWN
@@ -48,7 +49,7 @@ class PendingStatements:
         """
         entry = waiting.entry
         if code == UNKNOWN:
-            _put_bounded(self._waiting, entry.tag, waiting, WAITING_MAX)
+            keep_latest(self._waiting, entry.tag, waiting, WAITING_MAX)
             return []
         self.postpone(entry, now)
         author, kind = entry.key
@@ -56,7 +57,7 @@ class PendingStatements:
 
     def postpone(self, entry: StatementEntry, now: Instant) -> None:
         """Have a rejected statement not requested again for `REFUSED_NS`."""
-        _put_bounded(
+        keep_latest(
             self._refused, entry.tag, (entry.statement.sequence, now + REFUSED_NS), REFUSED_MAX
         )
 
@@ -88,10 +89,3 @@ class PendingStatements:
 
     def __len__(self) -> int:
         return len(self._waiting) + len(self._refused)
-
-
-def _put_bounded[T](table: dict[int, T], tag: int, value: T, max_entries: int) -> None:
-    table.pop(tag, None)
-    table[tag] = value
-    if len(table) > max_entries:
-        del table[next(iter(table))]

@@ -4,6 +4,7 @@ Such a node gets no work for a while. The penalty backs off exponentially, by a 
 each further wrong result.
 """
 
+from meshd.base.lru import keep_latest
 from meshd.base.waits import Backoff
 from protocols.types import MINUTE, Instant, NodeId
 
@@ -29,10 +30,7 @@ class Reputation:
     def on_wrong(self, node: NodeId, now: Instant) -> None:
         """Record that a result of `node` was outvoted, and start its penalty."""
         count = min(self.count(node) + 1, WRONG_MAX)
-        self._wrong.pop(node, None)
-        self._wrong[node] = (count, now)
-        if len(self._wrong) > NODES_MAX:
-            del self._wrong[next(iter(self._wrong))]
+        keep_latest(self._wrong, node, (count, now), NODES_MAX)
 
     def count(self, node: NodeId) -> int:
         """Return the number of wrong results remembered for `node`, up to `WRONG_MAX`."""

@@ -7,10 +7,11 @@ successors and of a stop.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from msgspec.structs import replace
 
+from meshd.base.lru import keep_latest
 from meshd.base.waits import Backoff
 from meshd.core import (
     Effect,
@@ -106,7 +107,7 @@ class CallSender:
         self._last_number = max(self._last_number, number)
         sent = self._sent.get(number, _SentCall())
         sent.sent_at = now
-        remember(self._sent, number, sent, CALLS_MAX)
+        keep_latest(self._sent, number, sent, CALLS_MAX)
         answerable_from = now - 2 * self._cluster.pace.stretch(CALL_LIFETIME_NS)
         while self._sent[oldest := next(iter(self._sent))].sent_at < answerable_from:
             del self._sent[oldest]
@@ -140,7 +141,7 @@ class CallSender:
             )
             if asked and status.is_current and not status.home:
                 observed = replace(status, role="observer", message="", tenures=())
-                remember(self.seen, status.group, observed, SERVICES_KEPT_MAX)
+                keep_latest(self.seen, status.group, observed, SERVICES_KEPT_MAX)
             if status.guardians and (is_polled or (asked and status.is_stopped)):
                 effects += self._learn(status, now)
         return effects
@@ -158,11 +159,3 @@ class CallSender:
         last = TurnResult(status.turn, status.state, status.stored_at, host)
         end = status.code if status.is_stopped else None
         return self._guarded.learn(status.group, guardians, last, end, now)
-
-
-def remember(table: dict[Any, Any], key: object, value: object, size_max: int) -> None:
-    """Make an entry the newest of an LRU table, and evict the oldest if that is too large."""
-    table.pop(key, None)
-    table[key] = value
-    if len(table) > size_max:
-        del table[next(iter(table))]

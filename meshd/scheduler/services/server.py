@@ -12,6 +12,7 @@ from typing import TypeAlias
 from msgspec import UNSET, msgpack
 from msgspec.structs import replace
 
+from meshd.base.lru import keep_latest
 from meshd.core import (
     BlobWanted,
     Effect,
@@ -29,7 +30,7 @@ from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.job_keys import check_keys
 from meshd.scheduler.services.blob_leases import BlobLeases
-from meshd.scheduler.services.caller import CALLS_MAX, POLL_NUMBER, SendMessage, remember
+from meshd.scheduler.services.caller import CALLS_MAX, POLL_NUMBER, SendMessage
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.leader import TRIAL_WAIT_NS, GuardedServices
 from meshd.scheduler.services.guarded.logs import LeaderLog
@@ -134,7 +135,7 @@ class CallServer:
         if led := self._guarded.led(group.id):
             log = self._logs.get(group.id, LeaderLog(led.log))
             led.log = log.entries
-            remember(self._logs, group.id, log, SERVICES_MAX)
+            keep_latest(self._logs, group.id, log, SERVICES_MAX)
         if group.id in self._logs:
             self._logs[group.id].count(
                 group.committed.turn, is_leader=group.raft.has_committed_in_term
@@ -165,7 +166,7 @@ class CallServer:
     def _answer_search(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
         """Answer a search, unless a leader must first learn whether it was deposed in its sleep."""
         if any(group.is_sought for group in self._sought(call)):
-            remember(self._searches, (source, call.number), call, CALLS_MAX)
+            keep_latest(self._searches, (source, call.number), call, CALLS_MAX)
             return []
         self._searches.pop((source, call.number), None)
         return self._send(source, ServiceReply(call.number, services=self._find(call, now)), now)
@@ -316,7 +317,7 @@ class CallServer:
         return [*effects, WRITE_BARRIER, *self._send(source, ServiceReply(call.number), now)]
 
     def _await_commit(self, source: NodeId, call: ServiceCall, decide: _Decision) -> None:
-        remember(self._pending, (source, call.number), (call, decide), CALLS_MAX)
+        keep_latest(self._pending, (source, call.number), (call, decide), CALLS_MAX)
 
     def _decide_ask(
         self, group: ServiceGroup, call: ServiceCall, now: Instant

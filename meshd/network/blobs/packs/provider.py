@@ -2,6 +2,7 @@
 
 from typing import NamedTuple
 
+from meshd.base.lru import keep_latest
 from meshd.base.waits import Pace
 from meshd.core import BlobPacked, BlobShrunk, PackBlob
 from meshd.network.blobs.pins import PinSet
@@ -53,7 +54,7 @@ class PackProvider:
         receivers = self._receivers.get(pack, set())
         if peer in receivers or len(receivers) >= PEERS_MAX:
             return []
-        _keep(self._receivers, pack, receivers | {peer}, BLOBS_MAX)
+        keep_latest(self._receivers, pack, receivers | {peer}, BLOBS_MAX)
         saved_bytes = packing.size - self._pins.sizes.get(pack, packing.size)
         self.saved_bytes += saved_bytes
         return [BlobShrunk(packing.cid, peer, saved_bytes)]
@@ -116,13 +117,5 @@ class PackProvider:
 
     def _remember(self, peer: NodeId, answer: _Answer) -> None:
         answers = self._answers.get(answer.outcome.cid, {})
-        _keep(answers, peer, answer, PEERS_MAX)
-        _keep(self._answers, answer.outcome.cid, answers, BLOBS_MAX)
-
-
-def _keep[K, V](table: dict[K, V], key: K, value: V, count_max: int) -> None:
-    """Make an entry the latest of a table, and drop the earliest if there are too many."""
-    table.pop(key, None)
-    table[key] = value
-    if len(table) > count_max:
-        del table[next(iter(table))]
+        keep_latest(answers, peer, answer, PEERS_MAX)
+        keep_latest(self._answers, answer.outcome.cid, answers, BLOBS_MAX)
