@@ -181,23 +181,18 @@ def _offset(*, is_filtered: bool, cluster: bool, unattended: bool, chains: bool)
 
 def _goals_of(seed: int) -> tuple[str, ...]:
     """Return the states that a long campaign of this kind of seed must reach."""
-    if seed in CHAIN_SEEDS:
-        return CHAIN_SOMETIMES
-    if seed in LOST_DISK_SEEDS:
-        return LOST_DISK_SOMETIMES
-    if seed in LEDGER_SEEDS:
-        return LEDGER_SOMETIMES
-    if seed in SERVER_SEEDS:
-        return SERVER_SOMETIMES
-    if seed in PACK_SEEDS:
-        return PACK_SOMETIMES
-    if seed in GPU_SEEDS:
-        return GPU_SOMETIMES
-    if seed in ABSENCE_SEEDS:
-        return ABSENCE_SOMETIMES
-    if seed in SILENCE_SEEDS:
-        return SILENCE_SOMETIMES
-    return UNATTENDED_SOMETIMES if seed >= UNATTENDED_FIRST_SEED else SOMETIMES
+    kinds = {
+        CHAIN_SEEDS: CHAIN_SOMETIMES,
+        LOST_DISK_SEEDS: LOST_DISK_SOMETIMES,
+        LEDGER_SEEDS: LEDGER_SOMETIMES,
+        SERVER_SEEDS: SERVER_SOMETIMES,
+        PACK_SEEDS: PACK_SOMETIMES,
+        GPU_SEEDS: GPU_SOMETIMES,
+        ABSENCE_SEEDS: ABSENCE_SOMETIMES,
+        SILENCE_SEEDS: SILENCE_SOMETIMES,
+    }
+    usual = UNATTENDED_SOMETIMES if seed >= UNATTENDED_FIRST_SEED else SOMETIMES
+    return next((goals for seeds, goals in kinds.items() if seed in seeds), usual)
 
 
 def _check_below_unattended(last_seed: int) -> None:

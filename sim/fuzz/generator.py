@@ -44,6 +44,7 @@ These kinds of seeds are special:
 
 import itertools
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
@@ -147,18 +148,13 @@ class GeneratedScenario:
 
 def generate_scenario(seed: int) -> GeneratedScenario:
     """Generate the random scenario of a seed. The same seed always gives the same scenario."""
-    if seed in ABSENCE_SEEDS:  # The parts below assume faults of seconds, and distant deadlines.
-        faults = Counter[str]()
-        absence = absence_scenario(random_stream(seed, "absences"), f"swarm-{seed}", faults)
-        return GeneratedScenario(seed, absence, "absence", faults)
+    # The parts below assume faults of seconds, and distant deadlines.
+    if seed in ABSENCE_SEEDS:
+        return _drawn_by(absence_scenario, seed, "absences", "absence")
     if seed in SERVER_SEEDS:
-        faults = Counter[str]()
-        served = server_scenario(random_stream(seed, "servers"), f"swarm-{seed}", faults)
-        return GeneratedScenario(seed, served, "server", faults)
+        return _drawn_by(server_scenario, seed, "servers", "server")
     if seed in PACK_SEEDS:
-        faults = Counter[str]()
-        packed = pack_scenario(random_stream(seed, "packs"), f"swarm-{seed}", faults)
-        return GeneratedScenario(seed, packed, "packs", faults)
+        return _drawn_by(pack_scenario, seed, "packs", "packs")
     drawn = _generate_without_removal(seed)
     scenario = drawn.scenario
     if seed % CLUSTER_FIRST_SEED >= REMOVALS_FIRST_SEED:
@@ -183,14 +179,20 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     return GeneratedScenario(seed, scenario, drawn.shape, drawn.faults)
 
 
+def _drawn_by(
+    draw: Callable[[Random, str, Counter[str]], Scenario], seed: int, stream: str, shape: str
+) -> GeneratedScenario:
+    faults = Counter[str]()
+    scenario = draw(random_stream(seed, stream), f"swarm-{seed}", faults)
+    return GeneratedScenario(seed, scenario, shape, faults)
+
+
 def _generate_without_removal(seed: int) -> GeneratedScenario:
     if seed in LOST_DISK_SEEDS:
         loss = LostDiskScenario(random_stream(seed, "lost disks"))
         return GeneratedScenario(seed, loss.draw(f"swarm-{seed}"), "lost disk", loss.faults)
     if seed in SILENCE_SEEDS:
-        faults = Counter[str]()
-        silent = silence_scenario(random_stream(seed, "silences"), f"swarm-{seed}", faults)
-        return GeneratedScenario(seed, silent, "silences", faults)
+        return _drawn_by(silence_scenario, seed, "silences", "silences")
     if seed in LEDGER_SEEDS:
         faults = Counter[str]()
         ledger = ledger_scenario(random_stream(seed, "ledgers"), f"swarm-{seed}", faults)
