@@ -7,10 +7,10 @@ from meshd.core import RecordsLoaded, RenewalWanted
 from meshd.core.trust.certificates import reissued
 from meshd.core.trust.operator_keys import consent_to, sign_retirement, sign_succession
 from protocols.certificate import Certificate, CertificateOffer, decode_certificate
-from protocols.record import Record, Statement, kind_of, sign
+from protocols.record import Record, kind_of
 from protocols.tag import tag_of
 from protocols.types import NodeId
-from sim.drivers.heap.mesh_operator import REVOCATIONS_TTL_NS
+from sim.drivers.heap.mesh_operator import latest_certificate, load_offer
 from sim.engine.host import Host
 from sim.scenario.actions import MergeOperators, Recertify, ReplaceKey, RetireKeys
 from sim.scenario.errors import ScenarioError
@@ -62,8 +62,7 @@ class KeyOperator:
             if is_retiring or authorities.keys.retired:
                 offer = CertificateOffer(host.id, sealed)
                 number = station.running.gossip.sequence(tag_of(key, kind_of(offer))) + 1
-                statement = Statement(key, number, world.now, REVOCATIONS_TTL_NS, offer)
-                world.inject(station, RecordsLoaded((sign(statement, authorities.signer(key)),)))
+                load_offer(world, station, offer, number)
 
     def _retire(self, action: RetireKeys) -> None:
         station = self._station(action.source)
@@ -103,13 +102,9 @@ class KeyOperator:
         return [host for host in hosts if self._key_of(host) == key and not is_confirmed(host)]
 
     def _latest(self, host: Host) -> Certificate:
-        assert host.config.trust.certificate is not None
-        first = host.config.trust.certificate
-        return decode_certificate(self._world.authorities.latest.get(host.id, first))
+        return decode_certificate(latest_certificate(self._world, host))
 
     def _key_of(self, host: Host) -> NodeId:
-        if host.config.trust.certificate is None:
-            raise ScenarioError("only certified nodes have an operator: set node.operators")
         return self._world.authorities.present_key(self._latest(host).operator)
 
     def _station(self, name: str) -> Host:

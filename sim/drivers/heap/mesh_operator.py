@@ -86,8 +86,6 @@ class MeshOperator:
         world = self._world
         lifetime_ns = parse_duration(action.lifetime)
         for host in map(world.host, as_names(action.nodes)):
-            if host.config.trust.certificate is None:
-                raise ScenarioError("only certified nodes can be renewed: set node.operators")
             renewal = world.authorities.renewal(self._latest(host), world.now, lifetime_ns)
             world.authorities.latest[host.id] = renewal.certificate
             world.inject(world.host(action.source), renewal)
@@ -96,40 +94,31 @@ class MeshOperator:
         world = self._world
         lifetime_ns = parse_duration(action.lifetime)
         for host in map(world.host, as_names(action.nodes)):
-            if host.config.trust.certificate is None:
-                raise ScenarioError("only certified nodes can be readmitted: set node.operators")
             wanted = world.authorities.reissue(self._latest(host), world.now, lifetime_ns)
             self._reissued.setdefault(host.name, []).append(wanted.certificate)
             world.authorities.latest[host.id] = wanted.certificate
             if host.name in world.revoked:
                 world.revoked.remove(host.name)
                 world.readmitted.add(host.name)
-            authority = decode_certificate(wanted.certificate).operator
-            offer = CertificateOffer(host.id, wanted.certificate)
             self._sequence += 1
-            statement = Statement(authority, self._sequence, world.now, REVOCATIONS_TTL_NS, offer)
-            world.inject(world.host(action.source), wanted)
-            record = sign(statement, world.authorities.signer(authority))
-            world.inject(world.host(action.source), RecordsLoaded((record,)))
+            station = world.host(action.source)
+            world.inject(station, wanted)
+            load_offer(
+                world, station, CertificateOffer(host.id, wanted.certificate), self._sequence
+            )
 
     def _latest(self, host: Host) -> TrustPolicy:
         """Return a host's trust policy with the latest certificate that was issued for it."""
-        policy = host.config.trust
-        latest = self._world.authorities.latest.get(host.id, policy.certificate)
-        return replace(policy, certificate=latest)
+        return replace(host.config.trust, certificate=latest_certificate(self._world, host))
 
     def _revoke(self, action: Revoke) -> None:
         world = self._world
         for host in map(world.host, as_names(action.nodes)):
-            if host.config.trust.certificate is None:
-                raise ScenarioError("only certified nodes can be revoked: set node.operators")
-            certificate = decode_certificate(host.config.trust.certificate)
+            certificate = decode_certificate(_first_certificate(host))
             if host.name not in world.revoked:
                 world.revoked.add(host.name)
-                for each in (
-                    certificate,
-                    *map(decode_certificate, self._reissued.get(host.name, ())),
-                ):
+                later = map(decode_certificate, self._reissued.get(host.name, ()))
+                for each in (certificate, *later):
                     revocation = CertificateRevocation(each.node, each.serial)
                     self._revoked.setdefault(each.operator, []).append(revocation)
             if action.stale_after:
@@ -169,6 +158,24 @@ class MeshOperator:
         listed = Statement(authority, self._sequence, world.now, REVOCATIONS_TTL_NS, body)
         statements = [*certificate_statements(authority, own, known), listed]
         return tuple(sign(each, world.authorities.signer(authority)) for each in statements)
+
+
+def _first_certificate(host: Host) -> SignedCertificate:
+    if host.config.trust.certificate is None:
+        raise ScenarioError("only certified nodes have an operator: set node.operators")
+    return host.config.trust.certificate
+
+
+def latest_certificate(world: World, host: Host) -> SignedCertificate:
+    """Return the last certificate that was issued for a host, or raise `ScenarioError`."""
+    return world.authorities.latest.get(host.id, _first_certificate(host))
+
+
+def load_offer(world: World, station: Host, offer: CertificateOffer, sequence: int) -> None:
+    """Sign an offer with the key of its certificate, and load it at a station."""
+    key = decode_certificate(offer.certificate).operator
+    statement = Statement(key, sequence, world.now, REVOCATIONS_TTL_NS, offer)
+    world.inject(station, RecordsLoaded((sign(statement, world.authorities.signer(key)),)))
 
 
 def merged_list(own: list[CertificateRevocation], known: KnownRevocations) -> Revocations:
