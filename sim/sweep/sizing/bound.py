@@ -104,7 +104,7 @@ def _within_contacts(
     scenario: Scenario, topology: Topology, jobs: Sequence[tuple[Submit, JobDemand]]
 ) -> Iterator[JobDemand]:
     """Yield each demand with the first and the last time at which its shards can run."""
-    link = links_of(scenario, topology)
+    link = links_of(scenario, topology, computers_of(scenario, topology))
     for job, demand in jobs:
         if not demand.work_s:  # It may need no node at all, or have a later deadline.
             yield demand

@@ -1,14 +1,14 @@
 """The times at which a node has a link, as the bound and the estimate of a search need them."""
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import cache
 from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
 from protocols.types import SECOND, Instant
-from sim.scenario.hardware import computers_of
+from sim.scenario.hardware import Computer
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 
@@ -61,19 +61,20 @@ def is_planned(scenario: Scenario, topology: Topology) -> bool:
     return not (topology.is_lazy or (scenario.truth and scenario.truth.clock_error != "0s"))
 
 
-def links_of(scenario: Scenario, topology: Topology) -> Callable[..., Coverage]:
-    """Return a function that gives the times in which a node reaches a computer, or is reached."""
-    computers = computers_of(scenario, topology)
+def links_of(
+    scenario: Scenario, topology: Topology, computers: Mapping[str, Computer]
+) -> Callable[..., Coverage]:
+    """Return a function that gives the times in which a node reaches `computers`, or is reached."""
 
     @cache
     def link(name: str, *, sends: bool) -> Coverage:
-        spans = spans_of(topology, scenario.start, name, computers, sends=sends)
-        return ALWAYS if computers[name].slots else Coverage(spans)
+        spans = _spans_of(topology, scenario.start, name, computers, sends=sends)
+        return ALWAYS if name in computers and computers[name].slots else Coverage(spans)
 
     return link
 
 
-def spans_of(
+def _spans_of(
     topology: Topology, start: Instant, name: str, peers: Container[str], *, sends: bool
 ) -> Iterator[LinkSpan]:
     """Yield the cables and the true contacts over which a node sends to or receives from peers.

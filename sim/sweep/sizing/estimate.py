@@ -6,8 +6,7 @@ constraints on placement and the overhead of the nodes, and can be too high or t
 therefore never decide a verdict.
 """
 
-from collections.abc import Iterable, Iterator, Sequence, Set
-from functools import cache
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import inf
 from statistics import fmean
 
@@ -17,15 +16,15 @@ from sim.scenario.schedule import ScheduledAction
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 from sim.sweep.sizing.bound import JobDemand, demands_of
-from sim.sweep.sizing.coverage import ALWAYS, Coverage, spans_of
+from sim.sweep.sizing.coverage import Coverage, links_of
 from sim.sweep.sizing.served import served_requests
 
 
 class _Pool:
     """The slots of connected nodes, all at their mean speed, and the queues of their uplinks."""
 
-    def __init__(self, names: Set[str], speeds: Sequence[float]) -> None:
-        self.names = names
+    def __init__(self, link: Callable[..., Coverage], speeds: Sequence[float]) -> None:
+        self.link = link
         self._speed = fmean(speeds)
         self._free_s = [0.0] * len(speeds)
         """The time from which each slot is free, in ascending order."""
@@ -59,19 +58,14 @@ def estimate_of(
         return None
     pools = list(_pools_of(scenario, topology, jobs))
 
-    @cache
-    def link(name: str, pool: _Pool, *, sends: bool) -> Coverage:
-        spans = spans_of(topology, scenario.start, name, pool.names, sends=sends)
-        return ALWAYS if name in pool.names else Coverage(spans)
-
     def offer(job: Submit, demand: JobDemand, pool: _Pool) -> tuple[float, float, float]:
         """Return the times at which the result is back, the run ends, and the inputs are up."""
         inputs = job.shards * job.input_bytes / (job.input_compression_ratio or 1)
         outputs = job.shards * (job.output_bytes or 0) / (job.output_compression_ratio or 1)
         begin_s = max(demand.arrival_s, pool.uplink_free_s.get(job.source, 0))
-        ready_s = link(job.source, pool, sends=True).earliest_s(begin_s, 8 * inputs)
+        ready_s = pool.link(job.source, sends=True).earliest_s(begin_s, 8 * inputs)
         finish_s = pool.finish_s(job, demand, ready_s)
-        back_s = link(job.sink, pool, sends=False).earliest_s(finish_s, 8 * outputs)
+        back_s = pool.link(job.sink, sends=False).earliest_s(finish_s, 8 * outputs)
         return back_s, finish_s, ready_s
 
     on_time = 0
@@ -99,8 +93,9 @@ def _pools_of(
     ends = {name for job, _ in jobs for name in (job.source, job.sink)}
     links = topology.links_during(scenario.start, scenario.end, lasers_only=True)
     for names in _components(topology.names, filter(ends.isdisjoint, links)):
-        if slots := [speed for name in sorted(names) for speed in speeds(computers[name])]:
-            yield _Pool(names, slots)
+        members = {name: computers[name] for name in sorted(names)}
+        if slots := [speed for each in members.values() for speed in speeds(each)]:
+            yield _Pool(links_of(scenario, topology, members), slots)
 
 
 def _components(names: Iterable[str], links: Iterable[tuple[str, str]]) -> list[set[str]]:

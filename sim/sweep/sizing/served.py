@@ -96,8 +96,9 @@ def served_requests(
     if not (requests and is_planned(scenario, topology)):
         return None
     requests.sort(key=lambda each: each.arrival_s)
-    computers = [each for each in computers_of(scenario, topology).values() if each.slots]
-    return ServedRequests(model, requests, computers, links_of(scenario, topology))
+    computers = computers_of(scenario, topology)
+    working = [each for each in computers.values() if each.slots]
+    return ServedRequests(model, requests, working, links_of(scenario, topology, computers))
 
 
 def _request(model: ServeModel, action: Infer, arrival_s: float) -> _Request:
