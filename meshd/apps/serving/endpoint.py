@@ -26,7 +26,7 @@ from meshd.daemon.api.server import CapabilityGuard, serve_tcp
 from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
-from protocols.errors import MALFORMED, MeshError
+from protocols.errors import MALFORMED, MeshError, NotFound
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
@@ -156,7 +156,15 @@ class EndpointApi(Application):
         models = self._applications.get(ModelsApi)
         if named := _NAMED.match(request.scope["raw_path"]):
             return models.server_response(unquote(named[1]), body, named[0])
-        return models.passed_on(body) or await not_found_response(request, HTTPException(404))
+        if passed := models.passed_on(body):
+            return passed
+        if request.url.path.startswith("/v1/responses"):
+            raise NotFound(
+                "unknown-path",
+                "built-in language models lack OpenAI's Responses API, so make the client use chat "
+                "completions, as with provider.chat(NAME) in Vercel's AI SDK",
+            )
+        return await not_found_response(request, HTTPException(404))
 
     def _check_key(self, token: str, request: str) -> None:
         if self._saved is None or not secrets.compare_digest(

@@ -289,13 +289,7 @@ async def not_found_response(request: Request, error: Exception) -> Response:
     where = f"{request.method} {request.url.path}"
     if error.status_code == 405:
         return _error(405, "bad-method", f"{where}: this path does not support that method")
-    message = f"{where}: no such path in this API"
-    if request.url.path.startswith("/v1/responses"):
-        message += (
-            "; built-in language models lack OpenAI's Responses API, so make the client use chat "
-            "completions (/v1/chat/completions), as with provider.chat(NAME) in Vercel's AI SDK"
-        )
-    return _error(error.status_code, "unknown-path", message)
+    return _error(error.status_code, "unknown-path", f"{where}: no such path in this API")
 
 
 async def disconnected_response(request: Request, error: Exception) -> Response:
