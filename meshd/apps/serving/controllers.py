@@ -5,6 +5,7 @@ deployments so that they survive a restart.
 """
 
 import re
+from typing import NamedTuple
 
 import msgspec
 import trio
@@ -61,6 +62,14 @@ NODES_MAX = 256
 
 _NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 """Pattern for a valid model name: 1 to 64 letters, digits, dots, underscores and hyphens."""
+
+
+class ResolvedRequest(NamedTuple):
+    """The parts of a request to serve a model that its validation has parsed and looked up."""
+
+    places: tuple[Place, ...]
+    constraints: ModelConstraints
+    server: ServerSpec | None
 
 
 class ModelControllers:
@@ -205,8 +214,7 @@ class ModelControllers:
             NotFound: "blob-missing" if one of the model's blobs has not been uploaded.
             MeshError: Any error of `check`, or "bad-service" if the model's fields are invalid.
         """
-        self.check(request)
-        deployment = self._deployment(request)
+        deployment = self._deployment(request, self.check(request))
         name_of = self._context.names.name_of
         if not request.dry_run:
             self._check_blobs(deployment)
@@ -234,8 +242,8 @@ class ModelControllers:
             message = f"{spec.name} is a model of kind {spec.public_kind}, and its clients cannot "
             message += f"use one of kind {request.kind}; serve that under another name, or first "
             raise MeshError("wrong-kind", f"{message}run: meshd model stop {spec.name}")
-        self._check_placement(request)
-        new = self._deployment(replace(request, name=spec.name), group.deployment.ordered)
+        resolved = self._resolve(request)
+        new = self._deployment(replace(request, name=spec.name), resolved, group.deployment.ordered)
         changes = describe_changes(group.deployment.ordered, new, self._context.names.name_of)
         if request.retry and group.deployment.failure and not changes:
             changes = ["the version that was rolled back is tried again"]
@@ -267,19 +275,21 @@ class ModelControllers:
             return None
         return replace(model, origin=name_of(group.term.origin))
 
-    def _deployment(self, request: ServeRequest, present: Deployment | None = None) -> Deployment:
+    def _deployment(
+        self, request: ServeRequest, resolved: ResolvedRequest, present: Deployment | None = None
+    ) -> Deployment:
         """Return a model as a request describes it. A secret may keep its value from `present`."""
-        server = requested_server(self._context, request)
+        places, constraints, server = resolved
         now = self._context.clock.now()
         nodes = () if request.over else self._nodes(request)
         counts = request.replicas, max(request.replicas, request.replicas_max)
         spec = self._spec(request, server)
-        deployment = Deployment(spec, now, self.places(request), nodes, *counts)
+        deployment = Deployment(spec, now, places, nodes, *counts)
         if server and request.server:
             earlier = present.server.job if present and present.server else None
             job = with_secrets(server.job, request.server.secrets, earlier)
             deployment = replace(deployment, server=replace(server, job=job))
-        if (constraints := self._constraints(request, server)) != ModelConstraints():
+        if constraints != ModelConstraints():
             deployment = replace(deployment, constraints=constraints)
         if (version := ModelVersion(request.program, request.project)) != ModelVersion():
             deployment = replace(deployment, version=version)
@@ -305,7 +315,7 @@ class ModelControllers:
             raise InputError("bad-service", keyed(t"{message}; use <--label> instead"))
         return tuple(nodes)
 
-    def check(self, request: ServeRequest) -> None:
+    def check(self, request: ServeRequest) -> ResolvedRequest:
         """Validate a request to serve a model, as far as that is possible before its blobs arrive.
 
         Raises:
@@ -337,22 +347,25 @@ class ModelControllers:
             raise MeshError("service-exists", message)
         if len(self.kept) >= MODELS_MAX:
             raise MeshError("services-full", f"this daemon already serves {MODELS_MAX} models")
-        self._check_placement(request)
+        return self._resolve(request)
 
     def _check_certificate(self) -> None:
         if self._context.node.trust.is_revoked(self._context.me):
             raise MeshError(REVOKED, "this node's certificate was revoked; get a new one")
 
-    def _check_placement(self, request: ServeRequest) -> None:
-        """Check a request's places and nodes. A pattern may match nodes that cannot host it."""
+    def _resolve(self, request: ServeRequest) -> ResolvedRequest:
+        """Check where and how a model is to run. A pattern may match nodes that cannot host it."""
         context = self._context
-        self.places(request)
+        places = self.places(request)
         for node in (context.names.find(text) for text in request.on if "*" not in text):
             if context.node.cluster.directory.is_too_old(node):
                 message = f"{context.names.name_of(node)}: {NodeCondition.TOO_OLD.sentence}"
                 raise MeshError("node-too-old", f"{message}; until then, leave it out")
             self._messenger.streams.check_node(node)
-        self._check_hosts(request)
+        server = requested_server(context, request)
+        constraints = self._constraints(request, server)
+        self._check_hosts(request, constraints, server)
+        return ResolvedRequest(places, constraints, server)
 
     def _constraints(self, request: ServeRequest, server: ServerSpec | None) -> ModelConstraints:
         """Return the constraints of a request with their names resolved, or raise `MeshError`."""
@@ -386,15 +399,15 @@ class ModelControllers:
         gpus = limits.gpus or msgspec.UNSET, limits.gpu_memory_mb or msgspec.UNSET
         return ModelConstraints(placement, request.accelerator, request.only_in_region, *gpus)
 
-    def _check_hosts(self, request: ServeRequest) -> None:
+    def _check_hosts(
+        self, request: ServeRequest, constraints: ModelConstraints, server: ServerSpec | None
+    ) -> None:
         """Raise "no-candidates" if the constraints rule out every node that could host a replica.
 
         In a lattice, a node that meets them may still be found over a far place.
         """
         context = self._context
         reader = self.groups.coverage_reader
-        server = requested_server(context, request)
-        constraints = self._constraints(request, server)
         is_free = constraints == ModelConstraints() and server is None
         if is_free or (context.node.roll_calls and not request.on):
             return
