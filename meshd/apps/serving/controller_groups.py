@@ -15,7 +15,7 @@ from meshd.apps.serving.logic.controller import ModelController, Outgoing
 from meshd.apps.serving.logic.coverage import CoverageReader
 from meshd.apps.serving.logic.deployment import Deployment
 from meshd.apps.serving.logic.failover import ControllerGroup, SavedGroup
-from meshd.apps.serving.logic.host_rules import HostRules, ModelConstraints
+from meshd.apps.serving.logic.host_rules import HostRules
 from meshd.apps.serving.logic.tombstones import (
     NAME_CONFLICT,
     REVOKED,
@@ -197,7 +197,7 @@ class ControllerGroups:
         origin = origin_of(group)
         if ownership.is_stranger(term.controller, *origin):
             return False
-        placement = (group.deployment.constraints or ModelConstraints()).placement
+        placement = group.deployment.requirements.placement
         return ownership.is_allowed(sender, placement) or not ownership.is_stranger(sender, *origin)
 
     def _completed(self, group: ControllerGroup, states: Outgoing) -> Outgoing:

@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from meshd.apps.serving.logic.assignments import NEARER_NS, Handover, HandoverNeeds, ReplicaAssigner
 from meshd.apps.serving.logic.coverage import CoverageReader, PlaceCoverage
 from meshd.apps.serving.logic.deployment import Deployment
-from meshd.apps.serving.logic.host_rules import ModelConstraints
 from meshd.apps.serving.logic.lead_times import LeadTimes
 from meshd.base.waits import Pace
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
@@ -160,7 +159,7 @@ class ModelController:
         self._spec = replace(deployment.spec, id=deployment.version_id)
         self._model = None if self._spec == deployment.spec else deployment.spec.id
         """The id of the model, if it is not that of this version."""
-        constraints = deployment.constraints or ModelConstraints()
+        constraints = deployment.requirements
         self._rules = coverage_reader.rules(deployment)
         is_free = constraints.accelerator == ANY_ACCELERATOR
         self._accelerator = None if is_free else constraints.accelerator

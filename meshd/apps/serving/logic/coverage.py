@@ -115,8 +115,7 @@ class CoverageReader:
 
     def rules(self, version: Deployment) -> HostRules:
         """Return the rules that apply a version's constraints to the nodes that are known here."""
-        constraints = version.constraints or ModelConstraints()
-        return self.rules_for(constraints, version.places, version.server or None)
+        return self.rules_for(version.requirements, version.places, version.server or None)
 
     def rules_for(
         self, constraints: ModelConstraints, places: Sequence[Place], server: ServerSpec | None

@@ -68,6 +68,11 @@ class Deployment(msgspec.Struct, frozen=True):
         return self.version or ModelVersion()
 
     @property
+    def requirements(self) -> ModelConstraints:
+        """The placement constraints, which are the default ones if none are stored."""
+        return self.constraints or ModelConstraints()
+
+    @property
     def version_id(self) -> int:
         """The `ModelSpec.id` that replicas and clients get. That of `spec` is the model's."""
         own = self.identity.id
@@ -93,8 +98,8 @@ class Deployment(msgspec.Struct, frozen=True):
     @property
     def needs_v12(self) -> bool:
         """Whether a node without the feature `V12` would misread one of the versions."""
-        versions = self.constraints, self.ordered.constraints
-        return bool(self.server) or any(each and each.has_gpu_keys for each in versions)
+        versions = self, self.ordered
+        return bool(self.server) or any(each.requirements.has_gpu_keys for each in versions)
 
     @property
     def precedence(self) -> tuple[Instant, bool, bool, Instant]:

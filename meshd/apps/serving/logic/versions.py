@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from meshd.apps.serving.logic.controller import CLIENT_NS, ModelController, Outgoing
 from meshd.apps.serving.logic.deployment import Deployment
-from meshd.apps.serving.logic.host_rules import ModelConstraints
 from meshd.apps.serving.logic.replica_gpus import GPUS_TAKEN
 from meshd.base.waits import Pace
 from meshd.core.gpus import GPU_MEMORY_LIMIT
@@ -237,7 +236,7 @@ def _settings(version: Deployment, name_of: Callable[[NodeId], str]) -> dict[str
     A setting that is not used is "".
     """
     spec = version.spec
-    constraints = version.constraints or ModelConstraints()
+    constraints = version.requirements
     placement = constraints.placement
     areas = [place.region.area for place in version.places if place.region and place.region.area]
     settings = {
