@@ -52,8 +52,7 @@ def hand_over(client: Client, certificates: Sequence[SignedCertificate]) -> None
     """Have a daemon store certificates, and retransmit each until its node has it."""
     from meshd.daemon.api.schema.certificates import RENEWALS_AT_ONCE_MAX
 
-    texts = [base64.b64encode(msgspec.msgpack.encode(each)).decode() for each in certificates]
-    for batch in batched(texts, RENEWALS_AT_ONCE_MAX):
+    for batch in batched(map(msgspec.msgpack.encode, certificates), RENEWALS_AT_ONCE_MAX):
         client.post(PATH, certificates=batch)
 
 

@@ -7,7 +7,6 @@ to deliver a certificate (`sign.py`, `renew.py`). Access tokens are issued in `t
 
 from __future__ import annotations
 
-import base64
 import os
 import shlex
 import sys
@@ -212,8 +211,7 @@ class _Identity(msgspec.Struct):
 def publish_records(client: Client, records: Sequence[Any]) -> None:
     """Send signed records to a daemon in batches, for it to gossip to the mesh."""
     for batch in batched(records, RECORDS_MAX):
-        encoded = [base64.b64encode(msgspec.msgpack.encode(record)).decode() for record in batch]
-        client.post("/v1/records", records=encoded)
+        client.post("/v1/records", records=[msgspec.msgpack.encode(record) for record in batch])
 
 
 def publish_statements(
