@@ -174,6 +174,11 @@ def parse_lifetime(text: str, longest: str) -> Duration:
     return lifetime
 
 
+def read_pasted() -> str:
+    """Return the id, token or consent on standard input, for an argument that is a dash."""
+    return sys.stdin.buffer.read(ID_BYTES_MAX).decode("utf-8-sig", "replace").strip()
+
+
 def node_in(words: Sequence[str]) -> NodeId:
     """Return the one node that the output of `meshd id` names, with or without --json or --address.
 
@@ -183,7 +188,7 @@ def node_in(words: Sequence[str]) -> NodeId:
     """
     text = " ".join(words)
     if text == "-":
-        text = sys.stdin.buffer.read(ID_BYTES_MAX).decode("utf-8-sig", "replace")
+        text = read_pasted()
     if text.lstrip().startswith("{"):
         try:
             identity = msgspec.json.decode(text, type=_Identity)

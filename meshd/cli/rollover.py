@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,7 +13,7 @@ import msgspec
 from meshd.base.names import some_names
 from meshd.base.options import Argument, Option
 from meshd.cli.delivery import PATH, Wait, await_answers, hand_over, publish_offers, signed_in
-from meshd.cli.operator import ID_BYTES_MAX, Folder, folder_of, publish_records
+from meshd.cli.operator import Folder, folder_of, publish_records, read_pasted
 from meshd.cli.output import Home, Json, print_outcome, print_result
 from meshd.cli.renew import report_renewals
 from meshd.client.connection import Client
@@ -178,7 +177,7 @@ def merge(
     from protocols.succession import Succession
 
     if consent == "-":
-        consent = sys.stdin.buffer.read(ID_BYTES_MAX).decode("utf-8-sig", "replace")
+        consent = read_pasted()
     try:
         data = base64.urlsafe_b64decode(
             "".join(consent.split()).removeprefix(CONSENT_PREFIX) + "=="
