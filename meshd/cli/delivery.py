@@ -14,7 +14,7 @@ from meshd.base.options import Option
 from meshd.cli.operator import publish_statements
 from meshd.client.connection import Client
 from protocols.certificate import CertificateOffer, SignedCertificate, decode_certificate
-from protocols.types import HOUR, SECOND, Duration
+from protocols.types import HOUR, SECOND, Duration, Instant
 
 if TYPE_CHECKING:
     from meshd.host.adapters.certificate_authority import CertificateAuthority
@@ -43,6 +43,13 @@ def signed_in(rows: Iterable[Row]) -> list[SignedCertificate]:
     return [msgspec.msgpack.decode(base64.b64decode(t), type=SignedCertificate) for t in texts]
 
 
+def time_of(listing: Mapping[str, Any]) -> Instant:
+    """Return the mission time at which a daemon has made a listing."""
+    from meshd.orbits.sky.timescale import parse_time
+
+    return parse_time(listing["now"], 0)
+
+
 def takes_offers(listing: Mapping[str, Any]) -> bool:
     """Return whether the daemon that sent a listing can deliver more than a renewal."""
     return all("signed" in row for row in listing["certificates"])
@@ -63,11 +70,9 @@ def publish_offers(
     listing: Mapping[str, Any],
 ) -> None:
     """Gossip certificates, so that any neighbour that refuses their nodes can pass them on."""
-    from meshd.orbits.sky.timescale import parse_time
-
     offers = tuple(CertificateOffer(decode_certificate(each).node, each) for each in certificates)
     if takes_offers(listing):
-        publish_statements(client, authority, offers, parse_time(listing["now"], 0), OFFER_TTL_NS)
+        publish_statements(client, authority, offers, time_of(listing), OFFER_TTL_NS)
 
 
 def await_answers(client: Client, nodes: Collection[str], wait_ns: Duration) -> list[Row]:

@@ -10,7 +10,16 @@ import click
 
 from meshd.base.names import fold, not_found
 from meshd.base.options import Argument, Option
-from meshd.cli.delivery import PATH, Row, Wait, await_answers, hand_over, publish_offers, signed_in
+from meshd.cli.delivery import (
+    PATH,
+    Row,
+    Wait,
+    await_answers,
+    hand_over,
+    publish_offers,
+    signed_in,
+    time_of,
+)
 from meshd.cli.operator import At, Folder, folder_of, validity
 from meshd.cli.output import Columns, Home, Json, print_records
 from meshd.client.connection import Client
@@ -92,7 +101,6 @@ def renew(
     """
     from meshd.base.units import parse_duration
     from meshd.host.adapters.certificate_authority import CertificateAuthority
-    from meshd.orbits.sky.timescale import parse_time
 
     if bool(nodes) + every + (expiring is not None) != 1:
         raise InputError("usage", "name the nodes to renew, or give either --all or --expiring")
@@ -101,7 +109,7 @@ def renew(
     chosen_ns = None if lifetime is None else validity(at, lifetime)[1]
     client = Client(home)
     listing = client.get(PATH)
-    now = parse_time(listing["now"], 0)
+    now = time_of(listing)
     begin, _ = validity(at, "1s")
     with CertificateAuthority.locked(folder_of(operator, home)) as authority:
         authority.merge(signed_in(listing["certificates"]))

@@ -12,7 +12,15 @@ import msgspec
 
 from meshd.base.names import some_names
 from meshd.base.options import Argument, Option
-from meshd.cli.delivery import PATH, Wait, await_answers, hand_over, publish_offers, signed_in
+from meshd.cli.delivery import (
+    PATH,
+    Wait,
+    await_answers,
+    hand_over,
+    publish_offers,
+    signed_in,
+    time_of,
+)
 from meshd.cli.operator import Folder, folder_of, publish_records, read_pasted
 from meshd.cli.output import Home, Json, print_outcome, print_result
 from meshd.cli.renew import report_renewals
@@ -22,7 +30,7 @@ from meshd.host.adapters.terminal import print_status, print_warning
 from protocols.certificate import Certificate
 from protocols.errors import MALFORMED, InputError, MeshError
 from protocols.features import V12
-from protocols.types import Instant, NodeId
+from protocols.types import NodeId
 
 if TYPE_CHECKING:
     from meshd.core.trust.operator_keys import OperatorKeys
@@ -281,7 +289,7 @@ def _recertify(session: _Session, *, is_retiring: bool = False) -> set[str]:
     latest = [certificate for _, certificate in pending.values()]
     # An expired one is only recorded, so that `meshd operator renew` can still replace it.
     sealed = dict(zip(latest, session.authority.reissue(latest), strict=True))
-    valid = [each for each in latest if each.not_before <= _now(listing) < each.not_after]
+    valid = [each for each in latest if each.not_before <= time_of(listing) < each.not_after]
     hand_over(session.client, [sealed[each] for each in valid])
     if is_retiring or session.keys.retired:  # No packet reaches a node that is refused.
         publish_offers(session.client, session.authority, map(sealed.__getitem__, valid), listing)
@@ -291,7 +299,7 @@ def _recertify(session: _Session, *, is_retiring: bool = False) -> set[str]:
 def _risks_of_retiring(session: _Session, former: list[NodeId], names: list[str]) -> list[str]:
     from meshd.host.adapters.token_book import read_tokens
 
-    now = _now(session.client.get(PATH))
+    now = time_of(session.client.get(PATH))
     valid = (each for each in read_tokens(session.authority.folder) if each.state(now) == "issued")
     tokens = [each.name or each.id for each in valid if each.key in ("", *former)]
     risks = _outdated(session.client)
@@ -320,9 +328,3 @@ def _refuse(risks: list[str], code: str, force: bool) -> None:
         raise MeshError(code, f"{'; '.join(risks)}. To go on regardless, add --force")
     for risk in risks:
         print_warning(risk)
-
-
-def _now(listing: dict[str, Any]) -> Instant:
-    from meshd.orbits.sky.timescale import parse_time
-
-    return parse_time(listing["now"], 0)
