@@ -124,7 +124,7 @@ def retire(
         pending = _unconfirmed(session, client.get(PATH)) if former else {}
         names = sorted(name for name, _ in pending.values())
         if former:
-            _refuse(_risks_of_retiring(session, former, names), "nodes-not-ready", force)
+            _refuse(_risks_of_retiring(session, former, names), force)
             _recertify(session, is_retiring=True)
         signer = authority.signer
         signed = [r for key in former for r in sign_retirement(authority.id, key, in_force, signer)]
@@ -312,7 +312,7 @@ def _risks_of_retiring(session: _Session, former: list[NodeId], names: list[str]
 
 
 def _check_releases(client: Client, force: bool) -> None:
-    _refuse(_outdated(client), "nodes-not-ready", force)
+    _refuse(_outdated(client), force)
 
 
 def _outdated(client: Client) -> list[str]:
@@ -323,8 +323,8 @@ def _outdated(client: Client) -> list[str]:
     return [risk] if names else []
 
 
-def _refuse(risks: list[str], code: str, force: bool) -> None:
+def _refuse(risks: list[str], force: bool) -> None:
     if risks and not force:
-        raise MeshError(code, f"{'; '.join(risks)}. To go on regardless, add --force")
+        raise MeshError("nodes-not-ready", f"{'; '.join(risks)}. To go on regardless, add --force")
     for risk in risks:
         print_warning(risk)
