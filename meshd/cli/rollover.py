@@ -1,17 +1,16 @@
 """The `meshd operator` commands that replace an operator's key, merge two and retire old ones."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeAlias
+from typing import Annotated, Any, NamedTuple, TypeAlias
 
 import msgspec
 
 from meshd.base.names import some_names
 from meshd.base.options import Argument, Option
+from meshd.base.units import parse_duration
 from meshd.cli.delivery import (
     PATH,
     Wait,
@@ -25,17 +24,28 @@ from meshd.cli.operator import Folder, folder_of, publish_records, read_pasted
 from meshd.cli.output import Home, Json, print_outcome, print_result
 from meshd.cli.renew import report_renewals
 from meshd.client.connection import Client
+from meshd.core.trust.certificates import latest_certificates
+from meshd.core.trust.operator_keys import (
+    RETIRED,
+    OperatorKeys,
+    consent_to,
+    sign_retirement,
+    sign_succession,
+)
+from meshd.core.trust.policy import Operator, TrustPolicy
+from meshd.core.trust.revoked_certificates import RevokedSerial, entries_of, is_covered
 from meshd.host.adapters.address import parse_node_id
+from meshd.host.adapters.certificate_authority import CertificateAuthority
+from meshd.host.adapters.identity import verify
+from meshd.host.adapters.key_rollover import NEXT_KEY, keys_of, record_keys, replace_key
 from meshd.host.adapters.terminal import print_status, print_warning
+from meshd.host.adapters.token_book import read_tokens
 from protocols.certificate import Certificate
 from protocols.errors import MALFORMED, InputError, MeshError
 from protocols.features import V12
+from protocols.record import Record
+from protocols.succession import Succession
 from protocols.types import NodeId
-
-if TYPE_CHECKING:
-    from meshd.core.trust.operator_keys import OperatorKeys
-    from meshd.host.adapters.certificate_authority import CertificateAuthority
-    from protocols.record import Record
 
 CONSENT_PREFIX = "meshd-consent-"
 """The text with which the consent to a merge starts."""
@@ -69,8 +79,6 @@ def replace(
 
     Example: meshd operator replace --operator acme
     """
-    from meshd.base.units import parse_duration
-    from meshd.host.adapters.key_rollover import keys_of, replace_key
 
     wait_ns = parse_duration(wait)
     with _session(operator, home, may_be_former=force) as session:
@@ -96,7 +104,6 @@ def recertify(
 
     Example: meshd operator recertify --operator acme
     """
-    from meshd.base.units import parse_duration
 
     wait_ns = parse_duration(wait)
     with _session(operator, home) as session:
@@ -115,8 +122,6 @@ def retire(
 
     Example: meshd operator retire --operator acme
     """
-    from meshd.core.trust.operator_keys import sign_retirement
-    from meshd.host.adapters.key_rollover import keys_of, record_keys
 
     with _session(operator, home) as session:
         client, authority, keys, in_force = session
@@ -151,8 +156,6 @@ def accept(
 
     Example: meshd operator accept 12D3KooW... --operator acme
     """
-    from meshd.core.trust.operator_keys import consent_to
-    from meshd.host.adapters.certificate_authority import CertificateAuthority
 
     authority = CertificateAuthority.open(folder_of(operator))
     if (key := parse_node_id(other)) == authority.id:
@@ -179,10 +182,6 @@ def merge(
 
     Example: meshd operator merge meshd-consent-... --operator beta
     """
-    from meshd.core.trust.operator_keys import sign_succession
-    from meshd.host.adapters.identity import verify
-    from meshd.host.adapters.key_rollover import record_keys
-    from protocols.succession import Succession
 
     if consent == "-":
         consent = read_pasted()
@@ -216,10 +215,6 @@ def _session(
         MeshError: "not-trusted" if the daemon belongs to another mesh, "key-retired", or
             "former-key" if the folder's key has a successor.
     """
-    from meshd.core.trust.operator_keys import RETIRED
-    from meshd.host.adapters.certificate_authority import CertificateAuthority
-    from meshd.host.adapters.key_rollover import NEXT_KEY, keys_of, record_keys
-    from protocols.record import Record
 
     client = Client(home)
     with CertificateAuthority.locked(folder_of(operator, home)) as authority:
@@ -244,8 +239,6 @@ def _session(
 
 def _publish(client: Client, keys: OperatorKeys, known: list[Record] | None = None) -> None:
     """Load the statements about keys that a daemon lacks, each after those that it depends on."""
-    from meshd.core.trust.operator_keys import OperatorKeys
-    from meshd.host.adapters.identity import verify
 
     ordered = OperatorKeys().extended(keys.statements, client.get(PATH)["operators"], verify)
     for record in ordered.statements:
@@ -257,10 +250,6 @@ def _unconfirmed(
     session: _Session, listing: dict[str, Any]
 ) -> dict[NodeId, tuple[str, Certificate]]:
     """Return the name and latest certificate of each node that may still show a former key's."""
-    from meshd.core.trust.certificates import latest_certificates
-    from meshd.core.trust.policy import Operator, TrustPolicy
-    from meshd.core.trust.revoked_certificates import RevokedSerial, entries_of, is_covered
-    from meshd.host.adapters.identity import verify
 
     authority = session.authority
     policy = TrustPolicy((Operator(authority.id),), keys=session.keys)
@@ -297,7 +286,6 @@ def _recertify(session: _Session, *, is_retiring: bool = False) -> set[str]:
 
 
 def _risks_of_retiring(session: _Session, former: list[NodeId], names: list[str]) -> list[str]:
-    from meshd.host.adapters.token_book import read_tokens
 
     now = time_of(session.client.get(PATH))
     valid = (each for each in read_tokens(session.authority.folder) if each.state(now) == "issued")
