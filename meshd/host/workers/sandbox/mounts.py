@@ -45,18 +45,6 @@ DEVICE_LINKS = {
 FILE_BYTES = 1_024
 """The kernel's memory for one file of a tmpfs, apart from its content."""
 
-_CLONE_NEWNS = 0x20000
-"""The `unshare` flag for a new mount namespace (linux/sched.h)."""
-
-_CLONE_NEWUSER = 0x10000000
-"""The `unshare` flag for a new user namespace (linux/sched.h)."""
-
-_CLONE_NEWNET = 0x40000000
-"""The `unshare` flag for a new network namespace (linux/sched.h)."""
-
-_CLONE_NEWIPC = 0x8000000
-"""The `unshare` flag for a new namespace of System V IPC and message queues (linux/sched.h)."""
-
 _SIOCSIFFLAGS = 0x8914
 """The `ioctl` request that sets the flags of a network interface (netdevice(7))."""
 
@@ -162,13 +150,13 @@ def enter_namespace(namespace: Namespace, ids: tuple[int, int] | None = None) ->
     """
     if namespace == "user":
         enter_user_namespace(ids)
-    call("unshare", _CLONE_NEWIPC)
+    call("unshare", os.CLONE_NEWIPC)
     enter_own_mounts()
 
 
 def enter_own_mounts() -> None:
     """Move this thread to a private mount namespace."""
-    call("unshare", _CLONE_NEWNS)
+    call("unshare", os.CLONE_NEWNS)
     call("mount", None, b"/", None, _FOLLOW_HOST, None)
 
 
@@ -177,7 +165,7 @@ def enter_user_namespace(ids: tuple[int, int] | None = None) -> None:
     user = os.geteuid()
     group = os.getegid()
     inner_user, inner_group = ids or (user, group)
-    call("unshare", _CLONE_NEWUSER)
+    call("unshare", os.CLONE_NEWUSER)
     _write("/proc/self/setgroups", b"deny")
     _write("/proc/self/uid_map", b"%d %d 1" % (inner_user, user))
     _write("/proc/self/gid_map", b"%d %d 1" % (inner_group, group))
@@ -185,7 +173,7 @@ def enter_user_namespace(ids: tuple[int, int] | None = None) -> None:
 
 def leave_network() -> None:
     """Move this thread to a new network namespace, which has only a loopback interface."""
-    call("unshare", _CLONE_NEWNET)
+    call("unshare", os.CLONE_NEWNET)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
         fcntl.ioctl(control, _SIOCSIFFLAGS, _LOOPBACK_UP)
 

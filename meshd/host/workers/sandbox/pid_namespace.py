@@ -20,12 +20,6 @@ from meshd.host.workers.sandbox.confinement import SET_CAPABILITIES, Confinement
 from meshd.host.workers.sandbox.mounts import enter_own_mounts
 from meshd.host.workers.sandbox.syscalls import call, load_functions, pass_to_programs
 
-_CLONE_FS = 0x200
-"""The `unshare` flag that gives a thread a root and a working directory of its own."""
-
-_CLONE_NEWPID = 0x20000000
-"""The `unshare` flag that puts a thread's children in a new PID namespace (linux/sched.h)."""
-
 _PROC_FLAGS = 0x2 | 0x4 | 0x8
 """The `mount` flags nosuid, nodev and noexec."""
 
@@ -97,7 +91,7 @@ class PidNamespace:
 
     def join(self) -> None:
         """Make this thread start its children in the namespace. It cannot leave again."""
-        call("unshare", _CLONE_FS)
+        call("unshare", os.CLONE_FS)
         call("setns", self._pids, 0)
         call("setns", self._mounts, 0)
         os.fchdir(self._root)  # `setns` has left any `chroot` in which the daemon runs.
@@ -118,7 +112,7 @@ def _start_init() -> subprocess.Popen[bytes]:
         pass_to_programs(SET_CAPABILITIES)  # Commands lack it, and so cannot trace init.
 
     load_functions()
-    call("unshare", _CLONE_NEWPID)
+    call("unshare", os.CLONE_NEWPID)
     try:
         return subprocess.Popen(
             ["cat"],
