@@ -15,6 +15,7 @@ from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.config import Config
 from meshd.host.workers.checkpoint_watcher import CheckpointWatcher
 from meshd.host.workers.child.run_folder import RunFolder
+from meshd.host.workers.gpus.lender import DeviceLender
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import SECOND
@@ -74,7 +75,7 @@ async def test_only_new_state_is_copied_and_never_through_a_symlink(tmp_path: Pa
     shard = RunShard("j/0/1", "command", None, (), ("x",), SECOND, 1, 100, SECOND)
     shard = replace(shard, checkpoint_ns=SECOND)
     checkpoints = CheckpointWatcher(
-        shard, BlobStore(tmp_path / "blobs", 1 << 20), events.append, begun=0.0
+        shard, BlobStore(tmp_path / "blobs", 1 << 20), events.append, begun=0.0, gpus=DeviceLender()
     )
     folder = RunFolder(tmp_path / "run")
     state = folder.state

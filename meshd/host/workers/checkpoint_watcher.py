@@ -38,9 +38,9 @@ class CheckpointWatcher:
         blobs: BlobStore,
         post: Callable[[Event], None],
         begun: float,
-        gpus: DeviceLender | None = None,
+        gpus: DeviceLender,
     ) -> None:
-        self._gpus = gpus or DeviceLender()
+        self._gpus = gpus
         self._shard = shard
         self._blobs = blobs
         self._post = post

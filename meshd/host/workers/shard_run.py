@@ -111,8 +111,8 @@ class ShardRun:
     """The end of the stderr of a service's turn, once its program has ended."""
     peak_bytes: int | UnsetType = UNSET
     """The most that a model or a module was seen to hold, or UNSET before its first sample."""
-    loan: DeviceLoan | None = None
-    """The loan of the run's GPUs, once they have passed their check."""
+    loan: DeviceLoan = field(default_factory=DeviceLoan)
+    """The loan of the run's GPUs, which is empty until they have passed their check."""
     warm_worker: WarmWorker | None = None
     """The worker that outlasts this batch, if its job has an initializer."""
 
@@ -211,7 +211,7 @@ class ShardRun:
         """The code and message of a run that was stopped or has lost its GPU, or else None."""
         if self.stopped:
             return STOPPED
-        failure = self.loan.failure if self.loan else None
+        failure = self.loan.failure
         return None if failure is None else (failure.code, failure.message)
 
     async def _assign_unloaded(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
@@ -350,8 +350,7 @@ class ShardRun:
 
         The worker's reply is ignored, so a program that then exits with 0 has not succeeded.
         """
-        has_failed = self.loan is not None and self.loan.failure is not None
-        if has_grace_period(self.shard.kind, self.shard.options) and not has_failed:
+        if has_grace_period(self.shard.kind, self.shard.options) and self.loan.failure is None:
             is_awaited = self.shard.is_turn and not self.stopped
             with trio.move_on_after(TURN_GRACE_S if is_awaited else STOP_GRACE_S):
                 await worker.stop_command()
