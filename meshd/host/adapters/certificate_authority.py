@@ -78,6 +78,12 @@ class IssuedCertificate(msgspec.Struct, frozen=True):
     revoked: bool = False
     issued_at: Instant | None = None
 
+    @classmethod
+    def from_content(cls, content: Certificate) -> IssuedCertificate:
+        """Return the record of a certificate that has not been revoked."""
+        terms = (content.site, content.roles, content.not_before, content.not_after)
+        return cls(content.serial, content.node, *terms, issued_at=content.issued_at)
+
     @property
     def revocation(self) -> CertificateRevocation:
         """The body of the statement that would revoke this certificate."""
@@ -245,9 +251,7 @@ class CertificateAuthority:
                 if old and (old.node != new.node or old.issued_at or not new.issued_at):
                     continue
                 verify_certificate(sealed, new.node, policy, verifier)
-                record = old or IssuedCertificate(
-                    new.serial, new.node, new.site, new.roles, new.not_before, new.not_after
-                )
+                record = old or IssuedCertificate.from_content(new)
                 book[new.serial] = msgspec.structs.replace(record, issued_at=new.issued_at)
         certificates = tuple(sorted(book.values(), key=lambda each: each.issued_at or 0))
         if certificates != self.book.certificates:
@@ -256,11 +260,8 @@ class CertificateAuthority:
     def reissue(self, certificates: Iterable[Certificate]) -> list[SignedCertificate]:
         """Sign verified certificates of the operator's former keys again, after recording them."""
         plain = [reissued(each, self.id) for each in certificates]
-        book = {issued.revocation: issued for issued in self.book.certificates}
-        for new in plain:
-            terms = (new.site, new.roles, new.not_before, new.not_after)
-            issued = IssuedCertificate(new.serial, new.node, *terms, issued_at=new.issued_at)
-            book[issued.revocation] = issued
+        records = (*self.book.certificates, *map(IssuedCertificate.from_content, plain))
+        book = {issued.revocation: issued for issued in records}
         self._keep(msgspec.structs.replace(self.book, certificates=tuple(book.values())))
         return [seal(each, self._identity.sign) for each in plain]
 
