@@ -65,17 +65,14 @@ def own_certificate(home: Path, file: str = "") -> Certificate | None:
 
 def keys_in(folder: Path) -> set[NodeId]:
     """Return the ids of the usable keys in an operator's folder, including its former keys."""
-    found = set()
-    for path in folder.glob("*.key") if has_operator(folder) else ():
-        with suppress(MeshError, OSError):
-            found.add(load(path).node_id)
-    return found
+    paths = folder.glob("*.key") if has_operator(folder) else ()
+    return {key for path in paths if (key := key_id(path))}
 
 
-def operator_in(folder: Path) -> NodeId | None:
-    """Return the id of the operator whose key is in a folder, or None if it has no usable key."""
+def key_id(path: Path) -> NodeId | None:
+    """Return the id of the key in a file, or None if that is missing or unusable."""
     with suppress(MeshError, OSError):
-        return load(folder / KEY).node_id
+        return load(path).node_id
     return None
 
 

@@ -15,8 +15,8 @@ from meshd.host.adapters.personal_operator import (
     carried_name,
     default_folder,
     has_operator,
+    key_id,
     keys_in,
-    operator_in,
     own_certificate,
     personal_folder,
 )
@@ -68,7 +68,7 @@ def _belongs_to(folder: Path, operator: NodeId) -> bool:
 def protect_operators(home: Path, staging: Path) -> list[str]:
     """Rename each staged operator whose place another has, and list those that the home keeps."""
     for staged in sorted(staging.iterdir()):
-        operator = operator_in(staged)
+        operator = key_id(staged / KEY)
         if operator is None:
             continue
         own = home / staged.name

@@ -10,7 +10,7 @@ from meshd.host.adapters.identity import load, load_or_create
 from meshd.host.adapters.personal_operator import (
     default_folder,
     ensure_operator,
-    operator_in,
+    key_id,
     personal_folder,
 )
 from meshd.host.adapters.trust_files import CERTIFICATE, certificate_text
@@ -62,7 +62,8 @@ def test_another_operator_is_never_replaced(home: UsedHome, was_inside, target):
         load_or_create(into / "identity.key")
     restored = home.restore(into)
     assert tree(default_folder()) == before
-    assert restored.operator == personal_folder(into) and operator_in(restored.operator) == operator
+    assert restored.operator == personal_folder(into)
+    assert key_id(restored.operator / "operator.key") == operator
     assert back_up(into, home.backup.with_name("next"), ignore, force=False).has_operator_key
 
 
