@@ -152,8 +152,8 @@ class Content:
 class ContentSpool:
     """An anonymous temporary file for computed content, which lasts while content refers to it."""
 
-    def __init__(self) -> None:
-        self._file = tempfile.TemporaryFile()  # noqa: SIM115
+    def __init__(self, folder: Path | None = None) -> None:
+        self._file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115
         weakref.finalize(self, self._file.close)
 
     def add(self, chunks: Iterable[bytes]) -> Content:

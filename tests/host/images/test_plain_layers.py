@@ -1,5 +1,6 @@
 """A compressed layer is sent as its plain archive, with the same CID however it was computed."""
 
+import errno
 import gzip
 from dataclasses import replace
 from pathlib import Path
@@ -75,6 +76,15 @@ def test_blobs_are_those_of_the_plain_archive_whatever_the_cache_holds(
     assert sent(*read(packed)) == expected
     monkeypatch.setenv("XDG_CACHE_HOME", str(record))  # No folder can be made below a file.
     assert sent(*read(packed)) == expected
+
+
+def test_a_disk_that_fills_up_does_not_stop_the_conversion(monkeypatch: pytest.MonkeyPatch) -> None:
+    def add(_, chunks) -> None:
+        next(chunks)
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(content.ContentSpool, "add", add)
+    assert sent(*read(LAYER)) == sent(Content.of(LAYER.tar))
 
 
 def test_a_known_layer_is_not_decompressed_but_its_digest_is_verified(monkeypatch) -> None:
