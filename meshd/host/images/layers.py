@@ -139,7 +139,8 @@ def layer_entries(layer: Layer, budget: ImageBudget) -> Iterator[tuple[TarInfo, 
     def read(size: int) -> bytes:
         nonlocal position
         data = file.read(size)
-        digest.update(data)
+        if layer.diff_id:
+            digest.update(data)
         position += len(data)
         # Long headers and bytes after the last entry count too, or they could hide a zip bomb.
         budget.spend(max(0, position - READ_BYTES - (budget.size - spent_before)))

@@ -128,7 +128,9 @@ def _unpack(layers: list[Layer], names: list[str], entry: Path, kept: list[Appli
     """Unpack an image in a thread, make it safe from a power cut, and return its size."""
     check = trio.from_thread.check_cancelled
     entry.mkdir(mode=0o700, exist_ok=True)
-    size = unpack_layers(layers, entry / _TREE, check=check, undo_log=entry / _UNDO_LOG, kept=kept)
+    verified = [Layer(layer.content) for layer in layers]  # Measuring has checked their digests.
+    undo_log = entry / _UNDO_LOG
+    size = unpack_layers(verified, entry / _TREE, check=check, undo_log=undo_log, kept=kept)
     (entry / _LAYER_NAMES).write_text(json.dumps(names))
     folder = os.open(entry, os.O_RDONLY)
     try:
