@@ -51,6 +51,11 @@ LINKS_MAX = 4_096
 """Maximum number of links whose peer is remembered, so that "link-down" events can name it."""
 
 
+def _is_event(notification: Notification) -> bool:
+    """Return whether users see a notification. A grant concerns only the replica that has asked."""
+    return not isinstance(notification, GrantGpus)
+
+
 def is_logged(notification: Notification) -> bool:
     """Return whether a notification belongs in `daemon.log`.
 
@@ -64,7 +69,7 @@ def is_logged(notification: Notification) -> bool:
         return notification.fields.get("code") != CONGESTED
     if isinstance(notification, ReportJob):
         return notification.shard is None
-    return not isinstance(notification, _TRAFFIC)
+    return _is_event(notification) and not isinstance(notification, _TRAFFIC)
 
 
 _TRAFFIC = (PayloadArrived, BlobStored, LetterKept, LetterSettled, LetterArrived, PlanLoaded)
@@ -95,7 +100,7 @@ class EventLog:
 
     def on_notification(self, notification: Notification) -> None:
         """Count a notification and add it to the buffer of recent events."""
-        if isinstance(notification, GrantGpus):  # It concerns only the replica that has asked.
+        if not _is_event(notification):
             return
         now = self._clock.now()
         logged = is_logged(notification)
@@ -138,7 +143,8 @@ class EventLog:
         `for_log`, only events that belong in `daemon.log` are yielded.
         """
         follow = request.follow == "yes"
-        with self._driver.subscribe(is_logged if for_log else lambda _: follow) as subscription:
+        wanted = is_logged if for_log else _is_event
+        with self._driver.subscribe(lambda each: follow and wanted(each)) as subscription:
             for at, logged, row in tuple(self._rows):
                 if logged or not for_log:
                     yield row if isinstance(row, dict) else self._row(row) | {"at": format_time(at)}
