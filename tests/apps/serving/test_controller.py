@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+from meshd.apps.serving.logic.assignments import Handover
 from meshd.apps.serving.logic.controller import CLIENTS_MAX, MISSED_MAX, ModelController
 from meshd.apps.serving.logic.coverage import IsAllowed, PlaceCoverage
 from meshd.apps.serving.logic.deployment import Deployment
@@ -218,3 +219,11 @@ def test_clients_beyond_the_limit_are_told_so() -> None:
     assert [each.message for each in directories if each.spec is None] == [
         "it has 1,024 clients already"
     ]
+
+
+def test_the_handovers_of_two_versions_are_listed_in_the_order_of_their_times() -> None:
+    former, later = Hosts().controller, Hosts().controller
+    former.handovers += [Handover(1, "", 0, None, A, "begun"), Handover(3, "", 0, A, B, "left")]
+    later.handovers += [Handover(2, "", 0, None, A, "begun")]
+    later.succeed(former)
+    assert [each.at for each in later.handovers] == [1, 2, 3]

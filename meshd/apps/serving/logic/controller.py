@@ -247,7 +247,8 @@ class ModelController:
         """Take over the clients, handovers and lead times of the previous version."""
         self.lead_times = former.lead_times
         self.clients = {n: Subscriber(c.usage, c.heard_at) for n, c in former.clients.items()}
-        self.handovers = deque((*former.handovers, *self.handovers), HANDOVERS_MAX)
+        both = sorted((*former.handovers, *self.handovers), key=lambda each: each.at)
+        self.handovers = deque(both, HANDOVERS_MAX)
         self.handover_count += former.handover_count
 
     def on_state(self, node: NodeId, state: ReplicaState, now: Instant) -> None:
