@@ -128,7 +128,7 @@ async def test_the_later_of_two_operators_models_keeps_their_name(two_operators,
     await serve(a, package, "digits", on=["a"])
     ours = a.api.models.serving.controllers
     theirs = c.api.models.serving.controllers
-    monkeypatch.setattr(theirs, "check", lambda request: None)  # as beyond a partition
+    monkeypatch.setattr(theirs, "check", theirs._resolve)  # as beyond a partition
     await serve(c, package, "digits", on=["c"])
     await until(lambda: not ours.kept)
     assert ours.groups.has_lost("digits") and "digits" in theirs.kept
