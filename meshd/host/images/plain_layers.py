@@ -6,7 +6,6 @@ is therefore decompressed again only if it must be uploaded.
 
 import hashlib
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 
@@ -85,14 +84,8 @@ def _verified_chunks(layer: Layer, size_max: int) -> Iterator[bytes]:
     """Yield a layer's plain archive and verify it, unless it turns out to exceed `size_max`."""
     check = DigestCheck(layer.diff_id)
     size = 0
-    with (
-        reporting_damage("a layer of the image"),
-        decompressed(layer.content) as file,
-        ThreadPoolExecutor(1) as thread,  # It decompresses a chunk while the last one is hashed.
-    ):
-        ahead = thread.submit(file.read, READ_BYTES)
-        while chunk := ahead.result():
-            ahead = thread.submit(file.read, READ_BYTES)
+    with reporting_damage("a layer of the image"), decompressed(layer.content) as file:
+        while chunk := file.read(READ_BYTES):
             check.update(chunk)
             yield chunk
             if (size := size + len(chunk)) > size_max:
