@@ -218,6 +218,7 @@ def gate_on(worker: PoolWorker, folder: Path) -> Iterator[Future[None]]:
     try:
         yield worker.submit(wait)
     finally:
+        wait_for_next_file_time(folder)  # An older file would count as one that the worker lacks.
         opened.touch()
 
 
