@@ -85,6 +85,7 @@ FINDINGS = {
     "contact-ends-early-on-a-fast-clock": "A link with a way around it ends by a node's clock.",
     "slow-node-beside-a-queue": "A node stays idle if a queued shard would end later on it.",
     "input-lost-with-its-announcement": "A pipeline makes an input again that never arrived.",
+    "idle-after-a-shortage": "A node that tries a shard again after a shortage may steal it.",
 }
 """The name of each stored scenario, and what it shows."""
 

@@ -199,11 +199,14 @@ class Bidder[Key: Hashable]:
         is_full = self._schedule.room.slots <= self._schedule.waiting and not self._policy.gpus
         if is_full or not self._policy.remote:
             return 0
-        if self._admission.window.code:
-            return 0
         load = self.current_load(now)
-        lacks_power = load.power is not None and load.power.begins_at > now
-        return 0 if not load.slots or lacks_power else max(0, self._room().slots)
+        if not load.slots or (load.power is not None and load.power.begins_at > now):
+            return 0
+        free = self._room().slots
+        if (window := self._admission.window).code:
+            running, waiting = self._schedule.view()
+            free = min(free, window.size - len(running) - len(waiting))
+        return max(0, free)
 
     def has_idle_gpu(self) -> bool:
         """Return whether another node's shard could have a GPU here, or a part of one."""
