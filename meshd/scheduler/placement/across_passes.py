@@ -175,9 +175,19 @@ class AcrossPasses(EarliestFinish):
             priority=self._forecast.priority,
             brought=brought,
             slots=1 if self._widths is None else int(self._widths[row]),
+            has_other_sources=self._has_other_sources(node),
         )
         self._booked[node] = (*booked, self.booking)
         return super().reserve(row, work_ns, size_bytes)
+
+    def _has_other_sources(self, node: NodeId) -> bool:
+        """Return whether a node may wait for blobs that do not come from the coordinator.
+
+        A blob of another origin counts even without a transfer, as an earlier shard may bring it.
+        """
+        if any(blob.origin not in (None, self._forecast.me, node) for blob in self._lot.blobs):
+            return True
+        return bool(self._fetches and self.fetch and self._fetches.transfers(self.fetch, node))
 
 
 def schedule_of(table: CandidateTable, wanted: int, begin_ns: Duration = 0) -> EarliestFinish:

@@ -493,20 +493,24 @@ class ResourceBroker:
         return due
 
     def advance(
-        self, node: NodeId, shard: tuple[JobId, int], left_bytes: int, now: Instant
+        self, node: NodeId, shard: tuple[JobId, int], left_bytes: int, forecast: Forecast
     ) -> Booking | None:
         """Return a shard's new booking, if its inputs end with the next `left_bytes` to its node.
 
-        The result is None unless that is sooner than was predicted.
+        The result is None unless that is sooner than was predicted. It is also None if the shard
+        needs blobs from other nodes, which a pack from this node does not bring any sooner.
         """
-        me = self.transfer_costs.me
-        forecast = Forecast(me, me, self.transfer_costs.router, now)
-        ready_at = forecast.arrival(me, node, now, left_bytes)
-        booking = self._loads.booked_on(node).get(shard)
-        if booking is None or ready_at >= booking.ready_at:
+        bookings = self._loads.booked_on(node)
+        booking = bookings.get(shard)
+        if booking is None or booking.has_other_sources:
             return None
-        ends_at = ready_at + booking.ends_at - booking.ready_at
-        arrives_at = forecast.arrival(node, me, ends_at, booking.output_bytes)
+        ready_at = forecast.arrival(forecast.me, node, forecast.now, left_bytes)
+        if ready_at >= booking.ready_at:
+            return None
+        run_ns = booking.ends_at - booking.ready_at
+        ends_at = ready_at + run_ns
+        lot = Lot(run_ns, output_bytes=booking.output_bytes)
+        arrives_at = forecast.arrives_at(node, lot, tuple(bookings.values()), ends_at)
         booking = booking._replace(ready_at=ready_at, ends_at=ends_at, arrives_at=arrives_at)
         self._loads.rebook(node, shard, booking)
         return booking

@@ -46,6 +46,8 @@ class Booking(NamedTuple):
     """Number of the node's slots that the shard occupies."""
     gpu_share: float = 0.0
     """The shard's share of the node's GPUs, from 0 to 1."""
+    has_other_sources: bool = False
+    """Whether `ready_at` may depend on blobs from other nodes than the coordinator."""
 
 
 class Transfer(NamedTuple):

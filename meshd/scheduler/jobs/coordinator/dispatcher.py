@@ -2,6 +2,7 @@
 
 import dataclasses
 from collections.abc import Iterable
+from functools import cache
 
 from meshd.core import BlobShrunk, Effect, Note, OwnerKind
 from meshd.network.blobs.server import PUSHED_MAX, pushed_bytes_max
@@ -21,6 +22,7 @@ from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
+from meshd.scheduler.placement.forecast import Forecast
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
 from meshd.scheduler.placement.widening import WIDE_RUN_NS
@@ -288,13 +290,20 @@ class ShardDispatcher:
 
     def _advance_bookings(self, node: NodeId, now: Instant) -> None:
         """Predict anew when a node's shards start, from the bytes that have yet to be sent."""
+        context = self._context
+
+        @cache
+        def forecast_for(sink: NodeId, priority: int) -> Forecast:
+            return Forecast(context.me, sink, context.router, now, priority)
+
         left_bytes = 0
         for inputs in self._backlog.bound_for(node):
             left_bytes += inputs.size_bytes
-            job = self._store.running.get(inputs.job)
-            booking = self._broker.advance(node, (inputs.job, inputs.shard), left_bytes, now)
-            if job and booking:
-                job.watches[inputs.shard].on_rebooked(booking)
+            if job := self._store.running.get(inputs.job):
+                shard = job.name, inputs.shard
+                forecast = forecast_for(job.sink, inputs.priority)
+                if booking := self._broker.advance(node, shard, left_bytes, forecast):
+                    job.watches[inputs.shard].on_rebooked(booking)
 
     def _book_link(
         self, job: ActiveJob, placement: ShardPlacement, node: NodeId, now: Instant
