@@ -27,7 +27,7 @@ from protocols.pack import PACKED_BPS_MAX
 from protocols.resident import RESIDENT_PORT, ResidentOrder
 from protocols.runs import RunsReport
 from protocols.standing import ORDER_PORT, StandingOrder
-from protocols.types import MILLISECOND, Instant
+from protocols.types import MILLISECOND, Instant, NodeId
 
 CODECS: dict[str, Codec[Any]] = {
     "letter": LETTER,
@@ -114,22 +114,32 @@ class PayloadCompressor:
     def compress(self, offer: PayloadOffered, now: Instant) -> PayloadOffered:
         """Return an offer with its payload compressed, if that is safe and saves a tenth of it."""
         size = len(offer.payload)
-        if not (self.is_enabled and offer.port in CODECS):
-            return offer
-        if not PLAIN_BYTES_MIN <= size <= PAYLOAD_BYTES_MAX:
+        if offer.port not in CODECS or not PLAIN_BYTES_MIN <= size <= PAYLOAD_BYTES_MAX:
             return offer
         if offer.port == BLOB_PORT and size > 2 * PUSHED_BYTES_MAX:  # It is a piece of a blob.
             return offer
-        rate_to = self.rates.searched_to_bps if size >= SEARCHED_BYTES_MIN else self.rates.to_bps
-        rate_bps = rate_to(offer.destination, now)
-        is_slow = rate_bps <= PACKED_BPS_MAX and transmission_ns(size, rate_bps) >= SENDING_NS_MIN
-        if not (is_slow and self._allows(offer)):
+        rate_bps = self.slow_rate_bps(offer.destination, now, searches=size >= SEARCHED_BYTES_MIN)
+        if rate_bps is None or transmission_ns(size, rate_bps) < SENDING_NS_MIN:
+            return offer
+        if not self._allows(offer):
             return offer
         payload = zstd.compress(offer.payload, level=6 if rate_bps < THIN_BPS else 3)
         if size - len(payload) < max(SAVED_BYTES_MIN, size // 10):
             return offer
         self.saved_sent_bytes += size - len(payload)
         return replace(offer, payload=payload)
+
+    def slow_rate_bps(self, node: NodeId, now: Instant, *, searches: bool = True) -> float | None:
+        """Return the rate of the route to a node, or None if it is too fast or compression is off.
+
+        Args:
+            searches: Whether to look the rate up even in a mesh without a thin link.
+        """
+        if not self.is_enabled:
+            return None
+        rate_to = self.rates.searched_to_bps if searches else self.rates.to_bps
+        rate_bps = rate_to(node, now)
+        return rate_bps if rate_bps <= PACKED_BPS_MAX else None
 
     def expand(self, effect: Effect, bytes_max: int) -> Effect:
         """Return an arrival with its payload expanded, or its refusal. Other effects pass."""

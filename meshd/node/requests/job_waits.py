@@ -13,8 +13,7 @@ from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.states import NO_SECOND_HOLDER, Phase
 from meshd.scheduler.placement.queue_forecast import NodeRun
 from meshd.scheduler.placement.wait import Awaited, Wait
-from protocols.pack import PACKED_BPS_MAX
-from protocols.types import MINUTE, SECOND, Instant, JobId, NodeId
+from protocols.types import MINUTE, SECOND, Instant, JobId
 
 PHRASES = {
     Awaited.GUARDIANS: "the job's guardians to store its state",
@@ -64,6 +63,7 @@ class JobWaits:
         self._context = context
         self._name_of = context.names.name_of
         self._catalogue = scheduler.catalogue
+        self._compressor = context.node.forwarder.compressor
         self._now = context.clock.now()
         own = partial(_own_runs, scheduler.runner)
         self._conditions = Conditions(
@@ -90,7 +90,8 @@ class JobWaits:
             has_begun = bool(job.count[Phase.FINISHED] or job.count[Phase.DELIVERED])
             start = describe_start(starts_at, job.deadline, self._now, has_begun=has_begun)
             message += f"; {start}"
-            if starts_at and wait.reason is Awaited.INPUTS and self._may_be_packed(wait.node):
+            receiver = wait.node if starts_at and wait.reason is Awaited.INPUTS else None
+            if receiver and self._compressor.slow_rate_bps(receiver, self._now):
                 message += ", or sooner if they shrink on the way"
         return WaitStatus(
             reason=RESOURCES.get(wait.reason, "node"),
@@ -101,13 +102,6 @@ class JobWaits:
             expected_start=words.until,
             after_deadline=starts_at is not None and starts_at >= job.deadline,
         )
-
-    def _may_be_packed(self, node: NodeId | None) -> bool:
-        """Return whether the route to a node is slow enough for packs."""
-        compressor = self._context.node.forwarder.compressor
-        if node is None or not compressor.is_enabled:
-            return False
-        return compressor.rates.searched_to_bps(node, self._now) <= PACKED_BPS_MAX
 
     def _for_predecessor(self, name: JobId, predecessor: JobId) -> str:
         first = visible_id(self._context, predecessor)
