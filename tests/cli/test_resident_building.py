@@ -131,3 +131,10 @@ def test_all_files_arrive_and_a_change_makes_one_small_blob(tmp_path, count):
         else:
             (target / file["path"]).write_bytes(data)
     assert list_entries(target) == list_entries(source)
+
+
+@pytest.mark.parametrize(("name", "count"), [("python", 0), ("meshd", 0), ("no-such-program", 1)])
+def test_a_program_beside_the_daemon_need_not_be_on_the_path(tmp_path, name, count):
+    warnings = []
+    built(tmp_path, [name], warnings.append, files=[], env={"PATH": str(tmp_path)})
+    assert len(warnings) == count

@@ -55,8 +55,13 @@ def program_faults(
             yield "files", f"{program} has Windows line endings and cannot start: save it with LF"
 
 
-def program_warnings(work: WorkSpec, folder: Path, listings: ListingCache) -> Iterator[str]:
-    """Yield a warning for each program or file that a command names but a node may not have."""
+def program_warnings(
+    work: WorkSpec, folder: Path, listings: ListingCache, supplied: Collection[str] = ()
+) -> Iterator[str]:
+    """Yield a warning for each program or file that a command names but a node may not have.
+
+    `supplied` holds the names of the programs that every node provides for this work.
+    """
     if work.kind != "command" or not work.command:
         return
     from meshd.host.workers.child.limits import environment
@@ -71,7 +76,7 @@ def program_warnings(work: WorkSpec, folder: Path, listings: ListingCache) -> It
         return
     folders = search_path.split(os.pathsep)
     is_sent = any(_sent_name(f"{place}/{name}") in files for place in (".", *folders))
-    if is_sent or name in unsent or shutil.which(name, path=search_path):
+    if is_sent or name in supplied or name in unsent or shutil.which(name, path=search_path):
         return
     if found := shutil.which(name):
         yield f"{name!r} is {found} here, but nodes look in {search_path}: give its full path"

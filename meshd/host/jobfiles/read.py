@@ -6,7 +6,7 @@ or type are removed before the later checks, so that each error is reported only
 """
 
 import re
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import takewhile
 from pathlib import Path
@@ -70,11 +70,15 @@ class ParsedJob:
     @property
     def warnings(self) -> list[str]:
         """Warnings about what a node may lack, settings without effect, and the region's file."""
+        return self.warnings_given(supplied=())
+
+    def warnings_given(self, supplied: Collection[str]) -> list[str]:
+        """Return the `warnings` that hold if every node provides the programs in `supplied`."""
         of_programs = [
             line
             for work in self.job.works.values()
             for line in (
-                *program_warnings(work, self.folder, self.listings),
+                *program_warnings(work, self.folder, self.listings, supplied),
                 *placeholder_warnings(work),
             )
         ]
