@@ -29,7 +29,7 @@ from sim.experiment import open_scenario
 from sim.report.atomic import replace_file, unwritable
 from sim.report.run_folder import RUNS, files_digest, files_of, folder_name
 from sim.scenario.overrides import with_overrides
-from sim.scenario.request_span import table_summaries
+from sim.scenario.request_span import request_noun, table_summaries
 from sim.scenario.unused_keys import unused_key_warnings
 from sim.sweep.folder import SweepPlan, as_json
 from sim.sweep.runner import parse_seeds
@@ -58,7 +58,7 @@ REMEDIES = {
     "power": "give node.craft a larger array or battery, or add satellites",
     "heat": "give node.craft a larger radiator, or add satellites",
     "downlink": "raise link.downlink_rate_bps, or add stations",
-    "too_long": "raise node.speed, or allow the jobs more time",
+    "too_long": "raise node.speed, or allow the {noun} more time",
     "queue": "add replicas or GPUs, or raise node.speed",
     "no_replica": "add satellites or lasers, or send the requests after the server's start",
 }
@@ -143,11 +143,12 @@ def size(
                     with suppress(OSError):
                         print_status(f"estimate, not a verdict: {line}")
                 result = search.run_all() if run_all else search.find_smallest()
-            result = _save(result, grid, folder)
+            noun = request_noun(grid.document.scenario)
+            result = _save(result, grid, folder, noun)
     except KeyboardInterrupt as error:
         hint = f"; finished runs are in {folder}, and the same command continues" if folder else ""
         interrupted(error, hint)
-    _show(result, json)
+    _show(result, noun, json)
 
 
 def parse_share(text: str) -> float:
@@ -240,7 +241,7 @@ def _progress(grid: Grid) -> Iterator[Callable[[int, StartResult], None]]:
         yield on_run
 
 
-def _save(result: SizingResult, grid: Grid, folder: Path) -> SizingResult:
+def _save(result: SizingResult, grid: Grid, folder: Path, noun: str) -> SizingResult:
     """Write the picture, the chosen scenario and `size.json`. Return the result with the paths."""
     from sim.report.plotting import save_plot  # matplotlib is slow to import
     from sim.sweep.sizing.picture import sizing_plot
@@ -258,7 +259,8 @@ def _save(result: SizingResult, grid: Grid, folder: Path) -> SizingResult:
         result = replace(result, scenario=str(path))
     chosen = grid.candidates[result.candidates.index(result.best)].trials[0].document
     result = replace(result, tables=tuple(table_summaries(chosen.scenario, chosen.folder)))
-    result = replace(result, picture=str(save_plot(sizing_plot(result), folder / "size.png")))
+    picture = save_plot(sizing_plot(result, noun), folder / "size.png")
+    result = replace(result, picture=str(picture))
     replace_file(folder / "size.json", as_json(result))
     return result
 
@@ -271,7 +273,7 @@ def _row_of(fleet: FleetResult) -> tuple[str, ...]:
     return (*fleet.texts, verdict, f"{fleet.requests:,}", fleet.share_text, causes)
 
 
-def _show(result: SizingResult, json: bool) -> None:
+def _show(result: SizingResult, noun: str, json: bool) -> None:
     """Print the candidates and the answer, and exit with `EXIT_UNMET` if no fleet suffices."""
     best = result.best
     if json:
@@ -288,8 +290,8 @@ def _show(result: SizingResult, json: bool) -> None:
         print_status(f"scenario: {result.scenario}")
     print_status(f"picture: {result.picture}")
     if result.smallest is None:
-        shortfall = f"no candidate has {percent(result.on_time_min)} of its jobs on time"
+        shortfall = f"no candidate has {percent(result.on_time_min)} of its {noun} on time"
         closest = f"the best is {best.name} with {best.share_text}"
         limit = f"its main limit is {best.limit.replace('_', ' ') or 'unknown'}"
-        remedy = REMEDIES.get(best.limit, "run it alone, and read its report")
+        remedy = REMEDIES.get(best.limit, "run it alone, and read its report").format(noun=noun)
         fail(f"{shortfall}; {closest}, and {limit}: {remedy}", EXIT_UNMET)

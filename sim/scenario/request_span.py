@@ -63,6 +63,12 @@ def decides_duration(scenario: Scenario) -> bool:
     return any(entry.table or isinstance(entry, Infer) for _, entry in _entries(scenario))
 
 
+def request_noun(scenario: Scenario) -> str:
+    """Return "requests" if a scenario sends some with deadlines to a model, and else "jobs"."""
+    has_model = any(isinstance(entry, Infer) for _, entry in _entries(scenario))
+    return "requests" if has_model else "jobs"
+
+
 def covering_duration_s(scenario: Scenario, folder: Path) -> int:
     """Return a length of run that decides every request, or 0 if a table is invalid."""
     with suppress(MeshError):

@@ -16,8 +16,12 @@ WIDTH_IN = 7.0
 """Width of the picture, in inches."""
 
 
-def sizing_plot(result: SizingResult) -> Plot:
-    """Return the picture of a search. Of too many candidates, it shows those around the best."""
+def sizing_plot(result: SizingResult, noun: str) -> Plot:
+    """Return the picture of a search. Of too many candidates, it shows those around the best.
+
+    Args:
+        noun: The word for what the shares count, which is "jobs" or "requests".
+    """
     total = len(result.candidates)
     first = max(0, min(result.candidates.index(result.best) - ROWS_MAX // 2, total - ROWS_MAX))
     fleets = result.candidates[first : first + ROWS_MAX]
@@ -28,12 +32,16 @@ def sizing_plot(result: SizingResult) -> Plot:
         caption += f" Its label has the values of {', '.join(result.best.values)}."
     note = plotting.sentences(caption, plotting.cap_note(len(fleets), total, "fleets", "nearest"))
     size = FigureSize(WIDTH_IN, 1.5 + 0.22 * len(fleets))
-    paint = partial(_paint, result, fleets, labels)
-    return Plot("size", "Jobs on time, by fleet", caption, paint, size, note=note)
+    paint = partial(_paint, result, fleets, labels, noun)
+    return Plot("size", f"{noun.capitalize()} on time, by fleet", caption, paint, size, note=note)
 
 
 def _paint(
-    result: SizingResult, fleets: Sequence[FleetResult], labels: Sequence[str], axes: Axes
+    result: SizingResult,
+    fleets: Sequence[FleetResult],
+    labels: Sequence[str],
+    noun: str,
+    axes: Axes,
 ) -> None:
     labelled: set[str] = set()
 
@@ -62,6 +70,6 @@ def _paint(
     target = f"target, {percent(result.on_time_min)}"
     axes.axvline(100 * result.on_time_min, color=plotting.MUTED, ls="--", lw=1, label=target)
     axes.set_yticks(range(len(fleets)), labels)
-    axes.set(xlim=(0, 100), ylim=(len(fleets) - 0.4, -0.6), xlabel="share of jobs, %")
+    axes.set(xlim=(0, 100), ylim=(len(fleets) - 0.4, -0.6), xlabel=f"share of {noun}, %")
     axes.grid(axis="y", visible=False)
     plotting.legend(axes, 5)

@@ -73,3 +73,14 @@ def test_a_fleet_is_sized_for_a_part_of_azures_trace(
     assert (best["status"], best["requests"]) == ("passes", len(tokens))
     assert best["runs"][0]["tokens_per_s"] >= sum(tokens) / 80
     assert best["runs"][0]["joules_per_token"] > 0
+
+
+@pytest.mark.long
+def test_a_shortfall_speaks_of_requests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The answer takes 25 s, so no fleet can meet its deadline."""
+    monkeypatch.chdir(tmp_path)
+    Path("fleet.toml").write_text(FLEET + "tokens = 1000")
+    size = "size fleet.toml --vary replicas=1 --seeds 1 --processes 1"
+    output = CliRunner().invoke(app, size.split()).output
+    assert "95% of its requests on time" in output
+    assert "jobs" not in output
