@@ -90,6 +90,26 @@ def test_an_update_under_load_starts_with_the_replicas_that_the_load_needs():
     assert len(late) == 22 and max(times_of(each)[0] for each in late) < 0.5
 
 
+def test_an_update_on_another_gpu_loses_no_node_and_soon_frees_the_old_gpu():
+    cables = [{"between": ["g", name]} for name in "ab"]
+    serve = SERVE | {"from": "g", "on": ["a", "b"], "gpus": 1, "compute": "100ms"}
+    job = {"do": "submit", "from": "g", "to": "g", "shards": 1, "estimate_s": 1, "gpus": 1}
+    timeline = [
+        serve,
+        INFER | {"from": "g", "at": "4s", "count": 16, "rate_hz": 2},
+        serve | {"do": "update-model", "compute": "101ms", "at": "6s"},
+        job | {"on": ["a", "b"], "at": "9s"},
+    ]
+    scenario = {"members": list("gab"), "cables": cables, "node": {"gpus": 1}, "duration": "60s"}
+    with Simulation(scenario | {"timeline": timeline}) as mesh:
+        mesh.run_for(18)
+        ground = mesh.client("g")
+        assert [each["status"] for each in ground.jobs()] == ["completed"]
+        moves = ground._client.get("/v1/served/model")["hand_overs"]
+        assert [(each["after"], each["why"]) for each in moves] == [("a", "begun"), ("b", "begun")]
+        assert [each.code for each in mesh.requests()] == [""] * 16
+
+
 def test_the_cores_of_a_busy_server_count_as_load():
     timeline = [SERVE | {"compute": "1s", "cores": 3}, INFER | {"count": 2}]
     with Simulation(ALONE | {"node": {"slots": 8}, "timeline": timeline}) as mesh:

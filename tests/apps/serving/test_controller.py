@@ -1,14 +1,30 @@
 """A controller adds replicas under load, replaces failed ones, and notifies its clients."""
 
+from itertools import pairwise
 from types import SimpleNamespace
+
+import pytest
 
 from meshd.apps.serving.logic.assignments import Handover
 from meshd.apps.serving.logic.controller import CLIENTS_MAX, MISSED_MAX, ModelController
 from meshd.apps.serving.logic.coverage import IsAllowed, PlaceCoverage
 from meshd.apps.serving.logic.deployment import Deployment
+from meshd.apps.serving.logic.replica_gpus import GPUS_TAKEN
+from meshd.apps.serving.logic.restarts import QUIET_NS, ServerRestarts
 from meshd.base.waits import REAL_TIME
 from meshd.scheduler.placement.succession import Place
-from protocols.serve import Directory, Load, ModelPart, ModelSpec, ReplicaState, Unload, Usage
+from protocols.jobspec import JobSpec, ShardSpec
+from protocols.serve import (
+    NOT_LOADED,
+    Directory,
+    Load,
+    ModelPart,
+    ModelSpec,
+    ReplicaState,
+    Unload,
+    Usage,
+)
+from protocols.servers import ServerSpec
 from protocols.types import SECOND, Cid, Instant, NodeId
 
 A, B, C = map(NodeId, "abc")
@@ -30,8 +46,8 @@ class Hosts:
     reaches_all = False
     is_isolated = False
 
-    def __init__(self, replicas_max: int = 1) -> None:
-        deployment = Deployment(SPEC, 0, replicas_max=replicas_max)
+    def __init__(self, replicas_max: int = 1, deployment: Deployment | None = None) -> None:
+        deployment = deployment or Deployment(SPEC, 0, replicas_max=replicas_max)
         self.controller = ModelController(ME, deployment, self, REAL_TIME)  # type: ignore[arg-type]
         self.refusals: dict[NodeId, str] = {}
         self.unfit: set[NodeId] = set()
@@ -85,11 +101,12 @@ class Hosts:
                     self.loaded.discard(node)
                     self.started_at.pop(node, None)
                 elif isinstance(message, Load) and self.faults.get(node) != "silent":
-                    self._answer(node)
+                    self._answer(node, message)
         return [assignment.holder for assignment in self.controller.assignments]
 
-    def _answer(self, node: NodeId) -> None:
-        state = ReplicaState(7, 0, "failed", code="bad-model", message=f"{node}: no")
+    def _answer(self, node: NodeId, load: Load) -> None:
+        code = GPUS_TAKEN if self.faults.get(node) == GPUS_TAKEN else "bad-model"
+        state = ReplicaState(7, 0, "failed", code=code, message=f"{node}: no")
         if node not in self.faults:
             state = ReplicaState(7, 0, "loading")
             if self.now >= self.started_at.setdefault(node, self.now) + self.start_s * SECOND:
@@ -97,6 +114,82 @@ class Hosts:
                 busy = min(1.0, self.load / len(self.controller.assignments))
                 state = ReplicaState(7, 0, "ready", busy)
         self.controller.on_state(node, state, self.now)
+
+
+class FailingServers(Hosts):
+    """Nodes on which a server reports `state` for `life_s` seconds, and then fails."""
+
+    def __init__(self, state: str, life_s: int) -> None:
+        spec = ModelSpec(7, "m", "server", (), 0)
+        server = ServerSpec(JobSpec("m", "command", (ShardSpec(),)))
+        super().__init__(deployment=Deployment(spec, 0, server=server))
+        self.state = state
+        self.life_s = life_s
+        self.starts: list[Instant] = []
+
+    def pauses_s(self) -> list[int]:
+        """Return the whole seconds between each failure and the next start."""
+        return [(after - at) // SECOND - self.life_s for at, after in pairwise(self.starts)]
+
+    def _answer(self, node: NodeId, load: Load) -> None:
+        if load.server and node not in self.started_at:
+            self.started_at[node] = self.now
+            self.starts.append(self.now)
+        if node not in self.started_at:
+            state = ReplicaState(7, 0, "loading", code=NOT_LOADED)
+        elif self.now < self.started_at[node] + self.life_s * SECOND:
+            state = ReplicaState(7, 0, self.state)
+        else:
+            del self.started_at[node]
+            code = "crashed" if self.state == "ready" else "bad-model"
+            state = ReplicaState(7, 0, "failed", code=code, message="exit status 1")
+        self.controller.on_state(node, state, self.now)
+
+
+@pytest.mark.parametrize("state", ["loading", "ready"])
+def test_a_server_that_keeps_failing_is_started_ever_later_and_the_status_says_why(
+    state: str,
+) -> None:
+    hosts = FailingServers(state, 3)
+    hosts.run(130)
+    assert hosts.pauses_s() == [0, 2, 4, 8, 16, 30, 30]
+    assert hosts.controller.diagnosis() == (
+        "the server has failed 8 times in a row, so its next start is delayed by 30 s; "
+        "exit status 1"
+    )
+
+
+def test_a_server_that_has_been_healthy_for_a_minute_is_replaced_at_once() -> None:
+    hosts = FailingServers("ready", 3)
+    hosts.run(14)
+    hosts.life_s = 61
+    hosts.run(130)
+    assert hosts.pauses_s()[3:] == [0, 0]
+
+
+def test_refusals_and_old_failures_do_not_delay_a_server() -> None:
+    restarts = ServerRestarts(REAL_TIME)
+    for code in ("crashed", GPUS_TAKEN, "draining", "gpu-shortage"):
+        restarts.on_failure(code, 0, 0)
+    assert restarts.allowed_at == 0
+    restarts.on_failure("crashed", 0, QUIET_NS)
+    assert restarts.allowed_at == QUIET_NS
+    restarts.on_failure("folder-limit", 0, QUIET_NS)
+    assert restarts.allowed_at == QUIET_NS + 2 * SECOND
+    assert restarts.explain(GPUS_TAKEN, "no room") == "no room"
+
+
+def test_a_node_whose_gpus_are_taken_is_left_out_of_the_handovers() -> None:
+    hosts = Hosts()
+    hosts.faults = dict.fromkeys((A, B, C), GPUS_TAKEN)
+    hosts.run(20)
+    del hosts.faults[B]
+    assert hosts.run(10) == [B]
+    hosts.faults = {A: GPUS_TAKEN, B: GPUS_TAKEN}  # B has served, so its failure is listed.
+    assert hosts.run(10) == [C]
+    listed = [(each.before, each.after, each.why) for each in hosts.controller.handovers]
+    assert listed == [(None, B, "begun"), (B, C, "lost")]
+    assert hosts.controller.handover_count == 1
 
 
 def test_replicas_follow_load_up_to_their_limit_and_back() -> None:

@@ -19,6 +19,8 @@ from meshd.apps.serving.logic.assignments import NEARER_NS, Handover, HandoverNe
 from meshd.apps.serving.logic.coverage import CoverageReader, PlaceCoverage
 from meshd.apps.serving.logic.deployment import Deployment
 from meshd.apps.serving.logic.lead_times import LeadTimes
+from meshd.apps.serving.logic.replica_gpus import GPUS_TAKEN
+from meshd.apps.serving.logic.restarts import ServerRestarts
 from meshd.base.waits import Pace
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.network.forwarding.liveness import Liveness
@@ -103,6 +105,8 @@ class Replica:
     """Time of the replica's last report."""
     loading_ns: Duration = 0
     """Time for which the replica has been loading while it was in contact."""
+    ready_at: Instant | None = None
+    """Time at which the replica last became ready, or None if it never has."""
 
 
 @dataclass(slots=True)
@@ -168,6 +172,7 @@ class ModelController:
         """The constraints that some nodes violate, while the model has no replica."""
         self._assigners: dict[Place, ReplicaAssigner] = {}
         self._excluded = FailedNodes()
+        self._restarts = ServerRestarts(pace)
 
     @property
     def assignments(self) -> list[ReplicaAssignment]:
@@ -212,7 +217,7 @@ class ModelController:
         if self.is_ready:
             return ""
         if self.failure is not None:
-            return self.failure[1].message
+            return self._restarts.explain(self.failure[1].code, self.failure[1].message)
         if self.replicas:
             waits = (each.last.message for each in self.replicas.values())
             return next(filter(None, waits), "it is being loaded")
@@ -229,7 +234,7 @@ class ModelController:
         """
         for node, stage in placement.ready:
             if stage < self._spec.stage_count:
-                ready = Replica(ReplicaState(self._spec.id, stage, "ready"), now)
+                ready = Replica(ReplicaState(self._spec.id, stage, "ready"), now, ready_at=now)
                 self.replicas.setdefault((node, stage), ready)
         if self._assigners:
             return
@@ -259,6 +264,7 @@ class ModelController:
         if replica is None:
             return
         self._measure(replica, state, now)
+        self._track_restarts(replica, state, now)
         replica.last = state
         replica.lacks_program = bool(state.code)
         self._liveness.on_heard((node, state.stage))
@@ -286,6 +292,14 @@ class ModelController:
             if state.state == "ready":
                 self.lead_times.on_started(replica.loading_ns)
         replica.heard_at = now
+
+    def _track_restarts(self, replica: Replica, state: ReplicaState, now: Instant) -> None:
+        """Record when a replica becomes ready, and count the failures of a server."""
+        ready_at = replica.ready_at if replica.last.state == "ready" else None
+        if state.state == "ready" and ready_at is None:
+            replica.ready_at = now
+        elif state.state == "failed" and self.deployment.server:
+            self._restarts.on_failure(state.code, 0 if ready_at is None else now - ready_at, now)
 
     def readmit(self, node: NodeId, now: Instant) -> None:
         """Try a node again soon, because the cause of its replica's failure is being removed."""
@@ -339,13 +353,30 @@ class ModelController:
                 continue
             for change in assigner.advance(self._coverage(place, now), self._can_take_over, now):
                 has_left = self._has_left(change.before, assigner.ahead_ns, now)
-                changes.append(change._replace(why="left") if has_left else change)
-        self.handovers += changes
-        self.handover_count += sum(change.why != "begun" for change in changes)
+                changes.append(self._record(change._replace(why="left") if has_left else change))
         outgoing = self._evict(now) + self._renew(now)
         hosts = [] if self.replicas else self._coverage_reader.hosts(self.deployment.nodes)
         self._refusals = self._rules.explain(hosts, partial(self._refusal, now=now))
         return outgoing + (self._notify_clients() if is_announced else []), changes
+
+    def _record(self, change: Handover) -> Handover:
+        """Add a handover to the history, and return it as it is listed there.
+
+        A node whose GPUs were taken has never served. The handover that chose it is therefore
+        corrected to name the next node.
+        """
+        replica = self.replicas.get((change.before, change.stage)) if change.before else None
+        if replica and replica.last.code == GPUS_TAKEN and replica.ready_at is None:
+            refused = change.place, change.stage, change.before
+            for earlier in reversed(self.handovers):
+                if (earlier.place, earlier.stage, earlier.after) == refused:
+                    self.handovers.remove(earlier)
+                    self.handover_count -= earlier.why != "begun"
+                    change = change._replace(before=earlier.before, why=earlier.why)
+                    break
+        self.handovers.append(change)
+        self.handover_count += change.why != "begun"
+        return change
 
     def _needs(self) -> HandoverNeeds:
         """Return what handovers must allow for. An isolated holder must also get its `Unload`."""
@@ -540,10 +571,11 @@ class ModelController:
             is_needed = (
                 replica.last.state == "ready" and stage in wanted and node not in self._excluded
             )
+            is_delayed = replica.lacks_program and now < self._restarts.allowed_at
             if now > replica.wanted_at + self._pace.stretch(LINGER_NS) and not is_needed:
                 del self.replicas[node, stage]
                 outgoing.append((node, Unload(self._spec.id, stage)))
-            elif now >= replica.renew_at:
+            elif now >= replica.renew_at and not is_delayed:
                 replica.renew_at = now + self._pace.stretch(RENEW_NS)
                 if self._liveness.on_heartbeat_due((node, stage), self._grace(node, stage, now)):
                     self._excluded.add(node, now + self._pace.stretch(EXCLUSION_NS))

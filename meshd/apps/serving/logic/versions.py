@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterator
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.apps.serving.logic.controller import CLIENT_NS, ModelController, Outgoing
+from meshd.apps.serving.logic.controller import CLIENT_NS, LINGER_NS, ModelController, Outgoing
 from meshd.apps.serving.logic.deployment import Deployment
 from meshd.apps.serving.logic.replica_gpus import GPUS_TAKEN
+from meshd.apps.serving.logic.restarts import MODEL_FAULTS
 from meshd.base.waits import Pace
-from meshd.core.gpus import GPU_MEMORY_LIMIT
 from meshd.scheduler.placement.succession import Place
 from meshd.scheduler.residents import changes as programs
 from protocols.cid import cid_of
@@ -36,9 +36,6 @@ The controller comes back to a node only after it has tried the others.
 
 RETIRED_MAX = 4
 """Maximum number of replaced versions that stay loaded for the requests that began on them."""
-
-MODEL_FAULTS = ("bad-model", "memory-limit", GPU_MEMORY_LIMIT)
-"""The codes with which a replica blames the model, so that another attempt would fail too."""
 
 _NAMED_ONLY = ("model files", "outlines")
 """The settings whose values are hashes, which mean nothing to a reader."""
@@ -66,8 +63,8 @@ class VersionHandover:
         """The number of times that `trial` has found the GPUs of each node taken."""
         self._ceded: NodeId | None = None
         """The node that the older versions have left to `trial`."""
-        self._linger_until: Instant = 0
-        """Time until which replaced versions stay for clients that this node does not know yet."""
+        self._switched_at: Instant = 0
+        """Time at which a version was last added to `retired`."""
 
     @property
     def controllers(self) -> list[ModelController]:
@@ -112,7 +109,7 @@ class VersionHandover:
         running.is_frozen = bool(running.deployment.server)  # Its open answers cannot move.
         if running.replicas:
             self.retired.append(running)
-            self._linger_until = now + self._pace.stretch(CLIENT_NS)
+            self._switched_at = now
         return successor
 
     def advance(
@@ -171,12 +168,23 @@ class VersionHandover:
     def _advance_retired(self, now: Instant) -> Outgoing:
         """Keep the former versions that clients still ask for, and unload the others."""
         outgoing: Outgoing = []
-        is_lingering = now < self._linger_until
-        used = [each for each in self.retired if each.clients or is_lingering][-RETIRED_MAX:]
+        used = [each for each in self.retired if self._is_used(each, now)][-RETIRED_MAX:]
         for each in self.retired:
             outgoing += each.advance(now, is_announced=False)[0] if each in used else each.unloads()
         self.retired = used
         return outgoing
+
+    def _is_used(self, retired: ModelController, now: Instant) -> bool:
+        """Return whether a client, known or not, may still need a replaced version.
+
+        A server with GPUs waits only briefly for such clients, because other work may need the
+        GPUs. That cuts no answer, since an unloaded server finishes its open requests.
+        """
+        deployment = retired.deployment
+        if deployment.server and deployment.requirements.gpu_demand.gpus:
+            times = self._switched_at, *(client.heard_at for client in retired.clients.values())
+            return now < max(times) + self._pace.stretch(LINGER_NS)
+        return bool(retired.clients) or now < self._switched_at + self._pace.stretch(CLIENT_NS)
 
 
 def with_update(deployment: Deployment, new: Deployment) -> Deployment:
