@@ -33,7 +33,7 @@ REDIAL_FEATURE = "redial"
 """The mark of a hello that reopens a stored standing link, as opposed to requesting a new one."""
 
 SEED_FEATURE = "seed"
-"""The mark of a hello to a bootstrap node, which the sender dials whenever it has no link."""
+"""The mark of a hello to a bootstrap node, which the sender dials whenever it is cut off."""
 
 
 class Hello(LastFieldOptional, frozen=True, tag="hello"):

@@ -1,6 +1,6 @@
 """Commands that create and measure links: connect, disconnect, ping, trace and bootstrap.
 
-`meshd bootstrap` manages the addresses that a daemon dials whenever it has no link.
+`meshd bootstrap` manages the addresses that a daemon dials whenever it is cut off.
 """
 
 import time
@@ -185,7 +185,7 @@ def add(
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Add a node that the daemon dials whenever it has no link.
+    """Add a node that the daemon dials whenever it is cut off.
 
     The address is kept across restarts. One bootstrap node is enough: the daemon learns the
     addresses of all other nodes by gossip, and planned links then replace the bootstrap link.

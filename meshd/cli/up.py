@@ -95,7 +95,7 @@ SETTINGS: dict[str, Any] = {
     "repeated. Default: the operator of this node's certificate, or else your personal one.",
     "certificate": "Certificate file of this node, from `meshd operator sign`. Default: node.cert "
     "in the home folder.",
-    "bootstrap": "Address of a node to dial whenever this one has no link, in order to join the "
+    "bootstrap": "Address of a node to dial whenever this one is cut off, in order to join the "
     "mesh. Can be repeated.",
     "emulate_light": "Delay the traffic on each link by its predicted light travel time, for "
     "experiments. Default: off.",

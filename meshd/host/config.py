@@ -233,7 +233,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     certificate: Text = ""
     """Path of this node's certificate. Defaults to `node.cert` in the daemon's home."""
     bootstrap: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
-    """Addresses of nodes to dial whenever this node has no links."""
+    """Addresses of nodes to dial whenever this node is cut off."""
     emulate_light: bool = False
     """Whether to delay each frame by the light time of its contact, for experiments."""
     emulate_rate_mbps: Annotated[float, Meta(ge=0.1)] | None = None

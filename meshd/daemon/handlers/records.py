@@ -156,7 +156,7 @@ class RecordsApi:
     # --- bootstrap ------------------------------------------------------------------------------
 
     def bootstrap(self) -> list[BootstrapNode]:
-        """List the bootstrap addresses, which this node dials while it has no link."""
+        """List the bootstrap addresses, which this node dials while it is cut off."""
         return [
             BootstrapNode(
                 node=node,

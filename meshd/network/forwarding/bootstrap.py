@@ -1,4 +1,4 @@
-"""Bootstrapping: how a node that has no links joins the mesh.
+"""Bootstrapping: how a node joins the mesh, and returns to it after it has been cut off.
 
 The node dials its configured bootstrap nodes, a few at a time. If that fails for a minute, it also
 tries the neighbours it had before its last restart. Once links from the contact plan are up and
@@ -7,6 +7,9 @@ stable, it closes the bootstrap links.
 A node with a constellation has joined once it has had a planned link. From then on it dials only
 if a contact with another daemon is open and brings no link, for longer than a pass may be late. It
 closes any bootstrap link when a predicted gap begins (`planned_gaps.py`).
+
+A node that has links, but no route to any seed, dials its seeds too (`partitions.py`). It leaves
+out those from which a user has disconnected it.
 
 A seed is an address and an operator, not a key. If another node answers at the address of a seed, a
 former neighbour or a planned peer, that replacement is dialled too. The handshake checks its
@@ -32,6 +35,7 @@ from meshd.core import (
 )
 from meshd.network.forwarding.dialing import dial_timeout_ns
 from meshd.network.forwarding.neighbours import Neighbours
+from meshd.network.forwarding.partitions import PartitionDetector
 from meshd.network.forwarding.planned_gaps import PlannedGaps
 from meshd.network.forwarding.seeds import Seeds
 from meshd.network.gossip.saved_statements import SAVED_ROW
@@ -80,7 +84,7 @@ class _Replacement(NamedTuple):
 
 
 class Bootstrap:
-    """State machine that requests standing links to bootstrap nodes while this node has no link."""
+    """State machine that requests standing links to bootstrap nodes while this node is cut off."""
 
     def __init__(
         self, neighbours: Neighbours, configured: tuple[tuple[NodeId, str], ...] = ()
@@ -91,6 +95,10 @@ class Bootstrap:
         self._seeds = Seeds(configured)
         neighbours.seeds = self._seeds
         self._gaps = PlannedGaps(neighbours.me, neighbours.router, neighbours.cluster)
+        self._partition = PartitionDetector(neighbours, self._seeds, self._gaps)
+        self._attempt: list[NodeId] = []
+        """The seeds that are being dialled to end a partition."""
+        self._attempt_until: Instant | None = None
         self._former: dict[NodeId, tuple[str, ...]] = {}
         """Last known addresses of each node that was a neighbour before the restart."""
         self._requested: dict[NodeId, None] = {}
@@ -125,19 +133,22 @@ class Bootstrap:
                 self._begin_search(now)
                 return effects
             case BootstrapAddressChanged():
-                return self._configure(event, now)
+                return self._configure(event, now) + self._watch_partition(now)
             case LinkReady():
-                return self._on_link_ready(event, now) + self._accept_replacement(event.node, now)
+                effects = self._on_link_ready(event, now)
+                effects += self._accept_replacement(event.node, now)
+                return effects + self._watch_partition(now)
             case LinkFailed(node=node, answered_by=answer):
                 return [] if answer is UNSET else self._try_replacement(node, *answer, now)
             case LinkLost(node=node):
-                return self._on_link_lost(node, now)
+                return self._on_link_lost(node, now) + self._watch_partition(now)
             case _:
                 assert isinstance(event, TimerFired)
                 return self._wake(now)
 
     def next_deadline(self) -> Instant | None:
-        times = [self._release_at, self._review_at]
+        times = [self._release_at, self._review_at, self._attempt_until]
+        times.append(self._partition.next_deadline())
         times += [each.until for each in self._replacements.values()]
         return min((at for at in times if at is not None), default=None)
 
@@ -171,6 +182,7 @@ class Bootstrap:
         effects = self._seeds.add(node, event.address)
         if node not in self._seeds.addresses():
             return effects
+        effects += self._neighbours.removed.forget(node)
         if self._alone_since is None:
             return [*effects, *self._join(list(self._planned_links), now)]
         self._dial_at = self._review_at = now
@@ -187,7 +199,10 @@ class Bootstrap:
         if self._planned_links and self._requested and self._release_at is None:
             self._release_at = now + STABLE_NS
         is_due = not self._gaps.has_joined or self._recorded_at + RECORD_GAP_NS <= now
-        return self._join(list(self._planned_links), now) if event.planned and is_due else []
+        effects = self._join(list(self._planned_links), now) if event.planned and is_due else []
+        if not event.planned and event.node in self._requested and event.node in self._seeds:
+            effects += self._neighbours.removed.forget(event.node)  # The seed has done the same.
+        return effects
 
     def _on_link_lost(self, node: NodeId, now: Instant) -> list[Effect]:
         was_planned = node in self._planned_links
@@ -247,7 +262,8 @@ class Bootstrap:
             return []
         if old in self._requested:
             is_removed = new in neighbours.removed and not (self._gaps.site or old in self._seeds)
-            is_wanted = self._alone_since is not None and not is_removed
+            is_cut_off = self._alone_since is not None or self._partition.leads_out(new, now)
+            is_wanted = is_cut_off and not is_removed
         else:  # The plan itself says when to link to a known node.
             is_planned = self._router.contact(old, now) is not None
             is_wanted = is_planned and new not in self._cluster.directory.members
@@ -263,6 +279,7 @@ class Bootstrap:
         effects: list[Effect] = []
         for old in [old for old, each in self._replacements.items() if each.node == node]:
             del self._replacements[old]
+            self._partition.on_replaced(old, node)
             effects.append(Note("node-replaced", {"node": old, "by": node}))
             if self._neighbours.ready_link(old) is None:
                 effects += self._release([old])
@@ -275,6 +292,39 @@ class Bootstrap:
         late = [old for old, each in self._replacements.items() if each.until <= now]
         return self._release([self._replacements.pop(old).node for old in late])
 
+    # --- partitions -------------------------------------------------------------------------------
+
+    def _watch_partition(self, now: Instant) -> list[Effect]:
+        """Report the links to the partition detector, and end the attempt if its checks stop."""
+        if not (self._seeds or self._partition.next_deadline()):
+            return []
+        self._partition.on_links({*self._planned_links, *self._standing_links}, now)
+        return self._end_attempt() if self._partition.next_deadline() is None else []
+
+    def _rejoin(self, now: Instant) -> list[Effect]:
+        """Dial the next group of seeds for a limited time, if this node is cut off from all."""
+        is_over = self._attempt_until is not None and self._attempt_until <= now
+        effects = self._end_attempt() if is_over else []
+        if not self._partition.poll(now) or self._attempt:
+            return effects
+        seeds = self._seeds.addresses()
+        neighbours = self._neighbours
+        idle = [node for node in seeds if not neighbours.wants_standing_link(node)]
+        self._attempt = self._next_group([node for node in idle if node not in neighbours.removed])
+        for node in self._attempt:
+            effects += self._request(node, seeds[node])
+        if self._attempt:
+            self._attempt_until = now + self._cluster.pace.stretch(ANSWER_NS)
+            self._review_at = now  # The dials must end if a gap begins.
+        return effects
+
+    def _end_attempt(self) -> list[Effect]:
+        """Stop dialling the seeds that have not answered. The other links are bootstrap links."""
+        silent = [node for node in self._attempt if node not in self._standing_links]
+        self._attempt = []
+        self._attempt_until = None
+        return self._release(silent)
+
     # --- searching --------------------------------------------------------------------------------
 
     def _begin_search(self, now: Instant) -> None:
@@ -285,7 +335,7 @@ class Bootstrap:
             self._review_at = self._dial_at
 
     def _wake(self, now: Instant) -> list[Effect]:
-        effects = self._expire_replacements(now)
+        effects = self._expire_replacements(now) + self._rejoin(now)
         if self._release_at is not None and self._release_at <= now:
             self._release_at = None
             effects += self._join(self._peers_in_contact(now), now)
@@ -332,15 +382,18 @@ class Bootstrap:
                 # A node with a site needs its former neighbours to find its planned links.
                 if self._gaps.site or node not in self._neighbours.removed:
                     addresses[node] = tuple(dict.fromkeys((*seeds.get(node, ()), *former)))
-        nodes = sorted(addresses, key=lambda node: (node not in seeds, node))
-        first = self._next_index % max(1, len(nodes))
-        chosen = (nodes[first:] + nodes[:first])[:DIALLED_AT_ONCE]
-        self._next_index += DIALLED_AT_ONCE
+        chosen = self._next_group(sorted(addresses, key=lambda node: (node not in seeds, node)))
         kept = {*chosen, *(each.node for each in self._replacements.values())}
         effects = self._release([node for node in self._requested if node not in kept])
         for node in chosen:
             effects += self._request(node, addresses[node])
         return effects
+
+    def _next_group(self, nodes: list[NodeId]) -> list[NodeId]:
+        """Return the candidates whose turn it is, round-robin."""
+        first = self._next_index % max(1, len(nodes))
+        self._next_index += DIALLED_AT_ONCE
+        return (nodes[first:] + nodes[:first])[:DIALLED_AT_ONCE]
 
     def _request(self, node: NodeId, addresses: tuple[str, ...]) -> list[Effect]:
         """Request a link to a candidate, beginning with another of its addresses each time.

@@ -297,8 +297,8 @@ class TraceAnswer(msgspec.Struct):
 
 
 class BootstrapRequest(Request, frozen=True):
-    """A request to add or remove a bootstrap address, which the daemon dials whenever it has no
-    links.
+    """A request to add or remove a bootstrap address, which the daemon dials whenever it is cut
+    off.
     """
 
     address: str
@@ -319,7 +319,7 @@ class BootstrapAnswer(msgspec.Struct):
 
 
 class BootstrapNode(msgspec.Struct):
-    """A bootstrap node, which the daemon dials whenever it has no links."""
+    """A bootstrap node, which the daemon dials whenever it is cut off."""
 
     node: str
     """Id of the bootstrap node."""
