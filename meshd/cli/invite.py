@@ -27,6 +27,7 @@ from meshd.cli.operator import (
 from meshd.cli.output import Home, Json, format_duration, print_outcome, print_result
 from meshd.client.connection import Client
 from meshd.host.adapters.address import split_address
+from meshd.host.adapters.standard_output import has_reader_left
 from meshd.host.adapters.terminal import can_redraw, live_progress, print_status, print_warning
 from meshd.host.config import is_loopback
 from protocols.bounds import ADDRESSES_MAX
@@ -38,6 +39,9 @@ from protocols.types import SECOND
 if TYPE_CHECKING:
     from meshd.core.trust.invitations import JoinToken
     from meshd.core.trust.policy import TrustPolicy
+
+STILL_WAITING = "still waiting for a node with this token, Ctrl-C cancels it"
+"""The end of a warning about a failed join, after which the token remains valid."""
 
 Lifetime = Annotated[
     str, Option("--lifetime", help="Lifetime of the token, such as 1h; at most 7d.")
@@ -189,11 +193,15 @@ def _print_token(token: JoinToken, json: bool) -> None:
 def _await_request(client: Client, updates: Iterator[Any], token: JoinToken, site: str) -> Join:
     """Refuse invalid requests until a valid one arrives, and return that one.
 
+    A join that fails before its request is noticed only if the token was piped to it. The wait goes
+    on even then, because a reader such as `head` may have passed the token on.
+
     Raises:
         MeshError: "invitation-expired", or "daemon-gone" if the daemon stops first.
     """
     from meshd.core.trust.invitations import join_refusal
 
+    has_warned = False
     with live_progress(_time_left(token)) if can_redraw() else nullcontext():
         for update in updates:
             now = time.time_ns()
@@ -202,11 +210,18 @@ def _await_request(client: Client, updates: Iterator[Any], token: JoinToken, sit
                 refusal = join_refusal(request, token, site, now)
                 if refusal is None:
                     return request
-                print_warning(f"refused {request.node}: {refusal.message}")
+                waiting = f"; {STILL_WAITING}" if now < token.expires_at else ""
+                print_warning(f"refused {request.node}: {refusal.message}{waiting}")
                 _reply(client, token, request, refusal)
             if now >= token.expires_at:
                 message = "the token has expired unused; allow more time with --lifetime"
                 raise MeshError("invitation-expired", message)
+            if not has_warned and has_reader_left():
+                has_warned = True
+                print_warning(
+                    "the program that read the token has closed its pipe, and no node has joined; "
+                    f"{STILL_WAITING}"
+                )
     raise MeshError("daemon-gone", "the daemon has stopped, which cancels the token")
 
 

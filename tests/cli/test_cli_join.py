@@ -6,7 +6,7 @@ import signal
 import subprocess
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -179,3 +179,26 @@ def test_a_start_script_keeps_its_token_and_no_command_drops_the_mesh(folder: Pa
     run = meshd("up", "-d", "--join", spent, home=home)
     assert run.code == 0 and "has joined before" in run.err, run.err
     assert len(issued(folder)) == 2
+
+
+def test_an_invitation_reports_failed_joins_and_waits_for_another_try(folder: Path) -> None:
+    start_first_node(folder)
+    with invitation(folder, "--site", "London") as (token, process):
+        assert process.stdout is not None and process.stderr is not None
+        errors = process.stderr.fileno()
+        os.set_blocking(errors, False)
+        printed = bytearray()
+
+        def has_printed(text: bytes) -> bool:
+            with suppress(BlockingIOError):
+                printed.extend(os.read(errors, 4096))
+            return text in printed
+
+        assert "[site-mismatch]" in meshd("up", "-d", "--join", token, home=folder / "b").err
+        until(lambda: has_printed(b"with --site; still waiting"), WITHIN_S)
+        assert not has_printed(b"the program that read the token")
+        process.stdout.close()  # A `meshd up --join -` that fails does this to its pipe.
+        until(lambda: has_printed(b"the program that read the token"), WITHIN_S)
+        assert "[site-mismatch]" in meshd("up", "-d", "--join", token, home=folder / "b").err
+        until(lambda: has_printed(b"") and printed.count(b"refused") == 2, WITHIN_S)
+        assert printed.count(b"the program that read the token") == 1

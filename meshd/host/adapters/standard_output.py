@@ -1,6 +1,7 @@
 """Turns a failed write to standard output into one message, whichever code was writing."""
 
 import io
+import select
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -44,6 +45,16 @@ def checked_stdout(status: int) -> Iterator[None]:
             with suppress(OSError):  # Standard error may be on the same disk.
                 print_notice(f"{message} [unwritable-file]")
             sys.exit(status)
+
+
+def has_reader_left() -> bool:
+    """Return whether standard output is a pipe that its reader has closed, without writing."""
+    poller = select.poll()
+    try:
+        poller.register(sys.stdout, select.POLLOUT)
+    except OSError, ValueError:  # It is closed, or has no file descriptor.
+        return False
+    return any(events & (select.POLLERR | select.POLLHUP) for _, events in poller.poll(0))
 
 
 class _WatchedBuffer(io.BufferedWriter):
