@@ -22,7 +22,7 @@ async def test_a_grant_of_gpus_does_not_end_a_reader(group: DaemonGroup, for_log
     async with trio.open_nursery() as nursery:
         nursery.start_soon(follow)
         await until(lambda: "before" in seen)
-        daemon.driver._notify(GrantGpus("replica", None))
+        daemon.driver._report(GrantGpus("replica", None))
         daemon.driver._notify(Note("after", {}))
         await until(lambda: "after" in seen)
         nursery.cancel_scope.cancel()

@@ -73,21 +73,24 @@ class GpuClaims:
     async def _keep(self, key: Hashable, claim: _Claim, request: GpusClaimed) -> None:
         """Post a claim, pass the node's answers to its users, and release it after the last one."""
 
-        def is_answer(notification: object) -> bool:
-            return isinstance(notification, GrantGpus) and notification.claim == request.claim
+        def on_answer(answer: GrantGpus) -> None:
+            if answer.grant is not None:
+                claim.grant = answer.grant
+                claim.granted.set()
+                return
+            claim.reason = answer.reason
+            self._forget(key, claim)
+            for user in claim.users:
+                user.cancel()
 
-        with claim.scope, self._driver.subscribe(is_answer) as answers:
-            self._driver.post(request)
-            while isinstance(answer := await answers.next(), GrantGpus):
-                if answer.grant is not None:
-                    claim.grant = answer.grant
-                    claim.granted.set()
-                    continue
-                claim.reason = answer.reason
-                self._forget(key, claim)
-                for user in claim.users:
-                    user.cancel()
-        self._driver.post(GpusReleased(request.claim))
+        self._driver.on_grant[request.claim] = on_answer
+        self._driver.post(request)
+        try:
+            with claim.scope:
+                await trio.sleep_forever()
+        finally:
+            del self._driver.on_grant[request.claim]
+            self._driver.post(GpusReleased(request.claim))
 
     def _forget(self, key: Hashable, claim: _Claim) -> None:
         """Make the next replica with a claim's key post a new claim."""

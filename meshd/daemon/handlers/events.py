@@ -10,7 +10,6 @@ from meshd.core import (
     BlobFailed,
     BlobStored,
     ElementsReceived,
-    GrantGpus,
     LetterArrived,
     LetterKept,
     LetterSettled,
@@ -51,11 +50,6 @@ LINKS_MAX = 4_096
 """Maximum number of links whose peer is remembered, so that "link-down" events can name it."""
 
 
-def _is_event(notification: Notification) -> bool:
-    """Return whether users see a notification. A grant concerns only the replica that has asked."""
-    return not isinstance(notification, GrantGpus)
-
-
 def is_logged(notification: Notification) -> bool:
     """Return whether a notification belongs in `daemon.log`.
 
@@ -69,7 +63,7 @@ def is_logged(notification: Notification) -> bool:
         return notification.fields.get("code") != CONGESTED
     if isinstance(notification, ReportJob):
         return notification.shard is None
-    return _is_event(notification) and not isinstance(notification, _TRAFFIC)
+    return not isinstance(notification, _TRAFFIC)
 
 
 _TRAFFIC = (PayloadArrived, BlobStored, LetterKept, LetterSettled, LetterArrived, PlanLoaded)
@@ -100,8 +94,6 @@ class EventLog:
 
     def on_notification(self, notification: Notification) -> None:
         """Count a notification and add it to the buffer of recent events."""
-        if not _is_event(notification):
-            return
         now = self._clock.now()
         logged = is_logged(notification)
         if not logged and isinstance(notification, (ReportJob, BlobStored)):
@@ -143,8 +135,11 @@ class EventLog:
         `for_log`, only events that belong in `daemon.log` are yielded.
         """
         follow = request.follow == "yes"
-        wanted = is_logged if for_log else _is_event
-        with self._driver.subscribe(lambda each: follow and wanted(each)) as subscription:
+
+        def is_wanted(notification: Notification) -> bool:
+            return follow and (not for_log or is_logged(notification))
+
+        with self._driver.subscribe(is_wanted) as subscription:
             for at, logged, row in tuple(self._rows):
                 if logged or not for_log:
                     yield row if isinstance(row, dict) else self._row(row) | {"at": format_time(at)}
@@ -165,7 +160,6 @@ class EventLog:
 
     def _row(self, notification: Notification) -> JsonObject:
         """Format a notification as a JSON row, with names for node ids and sizes for payloads."""
-        assert not isinstance(notification, GrantGpus)
         name = self._names.name_of
         stamped = self._stamped
         match notification:
