@@ -235,12 +235,12 @@ def test_a_daemon_that_serves_nothing_imports_nothing_for_it() -> None:
     program = "import sys, meshd.daemon.up, meshd.client; print(*sys.modules)"
     names = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout
     late = (
-        "meshd.apps.serving.logic",
-        "meshd.network.streams",
-        "meshd.apps.serving.models",
-        "protocols.serve",
-        "tokenizers",
+        "meshd.apps.serving.logic.",
+        "meshd.network.streams.",
+        "meshd.apps.serving.models.",
+        "protocols.serve.",
+        "tokenizers.",
     )
     assert "meshd.daemon.applications.loader" in names
-    assert [name for name in names.split() if name.startswith(late)] == []
+    assert [name for name in names.split() if f"{name}.".startswith(late)] == []
     assert names.count("meshd.daemon.applications.") == 1

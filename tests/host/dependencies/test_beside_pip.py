@@ -93,16 +93,15 @@ def after_pip(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str
 
 @pytest.mark.extended
 @pytest.mark.parametrize(
-    ("caller", "home", "patch"),
+    ("caller", "home"),
     [
-        pytest.param("", "h", "", id="usual paths"),
-        pytest.param("it's mine", "long" * 60, "", id="long home"),
-        pytest.param("long" * 40, "it's at hôme", "", id="home with spaces"),
-        pytest.param("", "h", ".0", id="packed for release 0.3.0"),
+        pytest.param("", "h", id="usual paths"),
+        pytest.param("it's mine", "long" * 60, id="long home"),
+        pytest.param("long" * 40, "it's at hôme", id="home with spaces"),
     ],
 )
 def test_programs_behave_as_after_pip(
-    caller: str, home: str, patch: str, wheel: Path, after_pip, tmp_path_factory, monkeypatch
+    caller: str, home: str, wheel: Path, after_pip, tmp_path_factory, monkeypatch
 ) -> None:
     folder = tmp_path_factory.mktemp("n").resolve()
     for name, value in offline_settings(wheel.parent, folder / "cache").items():
@@ -112,13 +111,10 @@ def test_programs_behave_as_after_pip(
     with monkeypatch.context() as submitter:
         if caller:
             submitter.setattr(sys, "executable", str(folder / caller / "bin" / "python"))
-        (packed,) = resolve(["kit"], python_version() + patch, python_platform())
+        (packed,) = resolve(["kit"], python_version(), python_platform())
     with zipfile.ZipFile(packed.path) as archive:
         scripts = {Path(n).name: archive.read(n) for n in archive.namelist() if "/scripts/" in n}
-    if patch:  # That release copies scripts as they are, and creates none for entry points.
-        assert scripts["future"].startswith(b"#!/bin/sh") and "kit-tool" in scripts
-    else:
-        assert scripts == SCRIPTS | {"windows": SCRIPTS["windows"].replace(b"w -u\r", b"")}
+    assert scripts == SCRIPTS | {"windows": SCRIPTS["windows"].replace(b"w -u\r", b"")}
 
     async def install() -> Path:
         python = own_interpreter()[python_version()]

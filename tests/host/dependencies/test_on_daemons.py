@@ -240,7 +240,7 @@ def test_client_needs_only_a_few_packages_and_its_job_outlives_it(folder: Path) 
     """Links stand in for `pip install`, which `tests/install` runs as the manual says."""
     venv.create(folder / "venv", symlinks=True)
     (packages,) = folder.glob("venv/lib/*/site-packages")
-    for name in ("meshd", "protocols", "msgspec", "cloudpickle", "packaging"):
+    for name in ("meshd", "protocols", "msgspec", "cloudpickle", "packaging", "tomlkit"):
         spec = find_spec(name)
         assert spec is not None and spec.origin is not None
         (packages / name).symlink_to(Path(spec.origin).parent)
