@@ -24,7 +24,7 @@ def scripts_named(name: str) -> list[Path]:
 
 
 def test_each_release_has_all_its_scripts() -> None:
-    assert Counter(path.parents[1].name for path in SCRIPTS) == {"0.11.0": 22}
+    assert Counter(path.parents[1].name for path in SCRIPTS) == {"0.11.0": 22, "0.12.0": 22}
 
 
 @pytest.mark.long

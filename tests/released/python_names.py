@@ -143,9 +143,9 @@ def python_names(root: Path) -> list[str]:
 
 @cache
 def frozen_names() -> list[str]:
-    """Return the lines that the latest release has frozen."""
-    text = frozen_files("surface.txt")[-1].read_text("utf-8")
-    return re.findall(rf"^{PREFIX}.*", text, re.MULTILINE)
+    """Return the lines that the releases which still have a `surface.txt` have frozen."""
+    text = "".join(path.read_text("utf-8") for path in frozen_files("surface.txt"))
+    return list(dict.fromkeys(re.findall(rf"^{PREFIX}.*", text, re.MULTILINE)))
 
 
 def parse_line(line: str) -> tuple[str, str | None, str | None]:
