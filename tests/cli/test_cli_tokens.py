@@ -68,7 +68,9 @@ def test_a_revocation_that_is_not_in_force_fails(acme: Path) -> None:
 
 
 @pytest.mark.extended
-def test_revocations_pass_release_0_5_0_and_outlast_its_lists(acme: Path, tmp_path: Path) -> None:
+def test_tokens_of_release_0_5_0_are_revoked_and_outlast_its_lists(
+    acme: Path, tmp_path: Path
+) -> None:
     trust = ("--trust", str(acme / "operator.toml"))
     signer = ("--operator", str(acme))
     with closing(MixedMesh(tmp_path, "0.5.0")) as mesh:
@@ -80,8 +82,8 @@ def test_revocations_pass_release_0_5_0_and_outlast_its_lists(acme: Path, tmp_pa
             node = meshd("id", home=tmp_path / name).out.split()[0]
             operator(acme, "sign", node, "--out", str(tmp_path / name / "node.cert"))
             mesh.start(name, *trust, released=name == "old")
-        for name in ("near", "far"):
-            assert meshd("connect", mesh.address("old"), home=tmp_path / name).code == 0
+        for name in ("old", "far"):  # So old a relay may withhold revocations.
+            assert meshd("connect", mesh.address(name), home=tmp_path / "near").code == 0
         until(lambda: len(mesh["near"].nodes()) == 3, WITHIN_S)
         operator(acme, "sign", NODE, "--out", str(tmp_path / "unused.cert"))
         stale = shutil.copytree(acme, tmp_path / "stale")

@@ -166,7 +166,7 @@ def revoked_replica_stays(original):
 
 @mutant("the power of replicas is not metered", SolarSupply, "set_replica_load")
 def replicas_draw_no_power(original):
-    return lambda self, slots, now: None
+    return lambda self, slots, now, gpu_share: None
 
 
 @mutant("any answer to a health check makes a server ready", replica, "_is_healthy", among=SERVERS)
