@@ -44,6 +44,20 @@ def test_a_starved_node_reports_it_and_costs_no_retry(resource, code):
         assert problems(mesh, "b") == []
 
 
+@pytest.mark.parametrize(("fault", "keys"), [("starve", {}), ("fill-disk", {"how": "full"})])
+def test_a_job_waits_for_the_only_worker_while_that_offers_no_slots(fault, keys):
+    with mesh_of(("ab", "1ms"), hardware=[{"nodes": "a", "slots": 0}]) as mesh:
+        mesh.run_for(10)
+        client = mesh.client("a")
+        mesh.do(fault, nodes="b", lasting="2m", **keys)
+        mesh.submit("a", "a", shards=1, estimate_s=5, deadline_s=3_600)
+        mesh.run_for(20)
+        assert [node["slots"] for node in client.nodes()] == [0, 0]
+        job = client.submit(Job(command=["true"], deadline_s=3_600))
+        mesh.run_for("4m")
+        assert client.job(job)["status"] == "completed"
+
+
 def test_the_window_grows_only_with_runs_that_end_or_on_an_idle_node():
     window = RunWindow(4)
     window.on_shortage(MEMORY_SHORTAGE, 2, now=0)

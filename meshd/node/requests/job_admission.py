@@ -161,7 +161,8 @@ def _usable_beacons(context: RequestContext, spec: JobSpec) -> dict[NodeId, Beac
     """Return the latest load beacon of each node that may be considered for a job.
 
     Nodes that have left are omitted. So are nodes excluded for wrong results, unless the job
-    verifies its results.
+    verifies its results. A node that offers no slots during a shortage or a fault of its disk
+    counts as idle, because the job can wait for it.
     """
     node = context.node
     now = context.clock.now()
@@ -173,6 +174,9 @@ def _usable_beacons(context: RequestContext, spec: JobSpec) -> dict[NodeId, Beac
         if node.membership.verdict(member) != "left"
         and (spec.verify != "none" or loads.reputation.trusts(member, ends_at))
     }
+    for member, beacon in beacons.items():
+        if not beacon.slots and member not in node.cluster.directory.drained:
+            beacons[member] = loads.idle_beacon(member) or beacon
     # A node that refuses remote jobs advertises no kinds, but still runs its own jobs.
     if context.me in beacons and not node.config.work.remote:
         beacons[context.me] = replace(beacons[context.me], kinds=context.node.config.work.kinds)
