@@ -64,6 +64,12 @@ async def await_records(context: DaemonContext, ids: Sequence[JobId]) -> None:
         is_ready = not archive.lacks(ids)
 
 
+async def keep_record(context: DaemonContext, job: JobId) -> None:
+    """Read a job's record again if it was archived while a stream about it had to wait."""
+    if context.node.scheduler.archive.lacks([job]):
+        await await_records(context, [job])
+
+
 def archived_matches(
     context: DaemonContext, wanted: JobFilter, since: Instant
 ) -> Iterator[tuple[JobId, Instant]]:
