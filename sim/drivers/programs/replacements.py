@@ -3,15 +3,19 @@
 import inspect
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from functools import update_wrapper
+from itertools import product
 from pkgutil import resolve_name
 from types import MethodType, ModuleType
 from typing import Any
 
 _KEEP_THEIR_IMPORTS = {*sys.stdlib_module_names, "meshd", "sim", "trio", "_pytest", "time_machine"}
 """The packages in which a name such as that of `from time import sleep` stays the real function."""
+
+_LOCK = threading.RLock()
+"""Simulations in several threads share the changes."""
 
 
 class Replacement:
@@ -56,27 +60,27 @@ class Replacements:
         self.undo = ExitStack()
         """The callbacks that take the changes back."""
         self._install = install
-        self._imported: dict[int, Replacement] = {}
-        """The replacements of functions that modules may have imported, by the real one's id."""
+        self._importable: list[Replacement] = []
+        """The replacements of the functions of modules, which other modules may have imported."""
         self._users = 0
-        self._lock = threading.RLock()
 
-    @contextmanager
-    def in_use(self) -> Iterator[None]:
-        """Make the changes for the first user, and take them back after the last."""
-        try:
-            with self._lock:
-                self._users += 1
-                if self._users == 1:
-                    self.undo.callback(self._restore_imports)
-                    self._install(self)
-                    _swap(_module_variables(_KEEP_THEIR_IMPORTS), self._imported)
-            yield
-        finally:
-            with self._lock:
-                self._users -= 1
-                if not self._users:
-                    self.undo.close()
+    def begin(self) -> list[Replacement]:
+        """Make the changes for the first user, and return the importable ones that were made."""
+        self._users += 1
+        if self._users > 1:
+            return []
+        self._install(self)
+        return self._importable
+
+    def end(self) -> list[Replacement]:
+        """Take the changes back after the last user, and return the importable ones among them."""
+        self._users -= 1
+        if self._users:
+            return []
+        self.undo.close()
+        undone = self._importable
+        self._importable = []
+        return undone
 
     def replace(
         self, owner: Any, name: str, simulated: Callable[..., Any], find: Callable[[Any], object]
@@ -84,7 +88,7 @@ class Replacements:
         """Put a `Replacement` in the place of a function, also where modules have imported it."""
         replacement = Replacement(owner, name, simulated, find)
         if isinstance(owner, ModuleType):
-            self._imported.setdefault(id(replacement.real), replacement)
+            self._importable.append(replacement)
         self.assign(owner, name, replacement)
 
     def assign(self, owner: Any, name: str, value: object) -> None:
@@ -100,36 +104,47 @@ class Replacements:
         self.undo.callback(restore)
         setattr(owner, name, value)
 
-    def _restore_imports(self) -> None:
-        """Give all modules the real functions, including those that were imported meanwhile."""
-        _swap(_module_variables(set()), {id(each): each.real for each in self._imported.values()})
-        self._imported.clear()
 
+class ReplacementsInUse:
+    """The sets of changes that one simulation uses. Close it after its programs have ended.
 
-class ReplacementsInUse(ExitStack):
-    """The sets of changes that one simulation uses. Close it after its programs have ended."""
+    A search of all modules for imported functions takes long, so the sets share it.
+    """
 
     def __init__(self) -> None:
-        super().__init__()
-        self._used: set[Replacements] = set()
+        self._used: list[Replacements] = []
 
     def use(self, *wanted: Replacements) -> None:
-        for changes in wanted:
-            if changes not in self._used:
-                self.enter_context(changes.in_use())
-                self._used.add(changes)
+        with _LOCK:
+            made = []
+            for changes in wanted:
+                if changes not in self._used:
+                    self._used.append(changes)  # Even a part of them must be taken back.
+                    made += changes.begin()
+            _swap([(each.real, each) for each in made], _KEEP_THEIR_IMPORTS)
+
+    def close(self) -> None:
+        """Give all modules the real functions, including those that were imported meanwhile."""
+        with _LOCK:
+            undone: list[Replacement] = []
+            while self._used:
+                undone += reversed(self._used.pop().end())
+            _swap([(each, each.real) for each in undone], set())
+
+
+def _swap(pairs: list[tuple[object, object]], skipped: set[str]) -> None:
+    """Put the second object of each pair in the place of the first, except in some packages."""
+    address = object.__hash__  # Unlike `id`, this calls no audit hook for each variable.
+    addresses = {address(old) for old, _ in pairs}
+    for variables in _module_variables(skipped) if pairs else ():
+        if not addresses.isdisjoint(map(address, variables.values())):
+            found = [name for name, value in list(variables.items()) if address(value) in addresses]
+            for name, (old, new) in product(found, pairs):
+                if variables.get(name) is old:
+                    variables[name] = new
 
 
 def _module_variables(skipped: set[str]) -> Iterator[dict[str, Any]]:
     for name, module in list(sys.modules.items()):
         if type(module) is ModuleType and name.partition(".")[0] not in skipped:
             yield vars(module)
-
-
-def _swap(namespaces: Iterable[dict[str, Any]], new_by_id: dict[int, Any]) -> None:
-    ids = set(new_by_id)
-    for variables in namespaces if ids else ():
-        if not ids.isdisjoint(map(id, variables.values())):
-            for name, value in list(variables.items()):
-                if id(value) in ids:
-                    variables[name] = new_by_id[id(value)]

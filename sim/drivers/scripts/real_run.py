@@ -10,7 +10,7 @@ import tempfile
 import threading
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -171,7 +171,7 @@ class ControllerThread:
         self, scenario: Scenario, topology: Topology, seed: int, options: RealTimeOptions
     ) -> None:
         self._cleanup = ExitStack()
-        self.replacements = self._cleanup.enter_context(ReplacementsInUse())
+        self.replacements = self._cleanup.enter_context(closing(ReplacementsInUse()))
         self.logs = options.logs or Path(
             self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="meshd-logs-"))
         )
