@@ -248,19 +248,26 @@ def deliver(world: World, sample: Sample, data: bytes) -> bool:
     return link in to.links
 
 
-def trial(sample: Sample, messages: Sequence[bytes], seed: int, *, stranger: bool = False) -> None:
-    """Raises if a node fails, or comes to send or store what others could not read."""
+def trial(
+    sample: Sample, messages: Sequence[bytes], seed: int, strange: Sequence[bytes] = ()
+) -> None:
+    """Raises if a node fails, or comes to send or store what others could not read.
+
+    Args:
+        strange: The messages that a stranger sends, before the sample's sender sends `messages`.
+    """
     world = busy_world(seed)
-    if stranger and sample.destination != STRANGER:
-        sample = replace(sample, source=STRANGER)
+    stranger = sample if sample.destination == STRANGER else replace(sample, source=STRANGER)
+    sent = [*((stranger, data) for data in strange), *((sample, data) for data in messages)]
     check_sent_frames(world)
-    world.run_until(sample.at - 1 - len(messages))
-    for data in messages:
-        deliver(world, sample, data)
+    world.run_until(sample.at - 1 - len(sent))
+    for sender, data in sent:
+        deliver(world, sender, data)
         world.run_for(1)  # each may make its receiver wake: at one instant that is called a loop
     world.submit(sample.destination, SPEC)
     world.run_for(4 * SECOND)
-    world.kill(sample.source)
+    for name in sorted({sender.source for sender, _ in sent}):
+        world.kill(name)
     world.run_for(12 * SECOND)
     restart_all(world)
 

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from itertools import pairwise
+from operator import attrgetter
 from random import Random
 
 import msgspec
@@ -45,8 +46,18 @@ def test_no_alteration_of_a_message_ends_a_node(kind: type) -> None:
     taken, refused = altered(sample, SEED)
     assert taken and refused
     order = Random(SEED).sample(list(taken), len(taken))
-    trial(sample, [*order, *refused], SEED)
-    trial(sample, order[::-1], SEED, stranger=True)
+    trial(sample, [*order, *refused], SEED, strange=order[::-1])
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.parametrize("kind", TYPES, ids=attrgetter("__name__"))
+def test_nor_do_those_of_its_sender_or_of_a_stranger_alone(kind: type) -> None:
+    sample = samples(SEED)[kind]
+    taken, refused = altered(sample, SEED)
+    order = Random(SEED).sample(list(taken), len(taken))
+    trial(sample, [*order, *refused], SEED)  # raises if a node fails
+    trial(sample, [], SEED, strange=order[::-1])
 
 
 @pytest.mark.long
