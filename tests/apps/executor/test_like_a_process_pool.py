@@ -22,10 +22,10 @@ from tests.patience import HUNG_S
 
 pytestmark = pytest.mark.long
 
-SEEDS = int(os.environ.get("MESHD_SCRIPT_SEEDS", "4"))
+SEEDS = int(os.environ.get("MESHD_SCRIPT_SEEDS", "2"))
 """Number of scripts that run in CI."""
 
-MORE_SEEDS = [pytest.param(SEEDS + each, marks=pytest.mark.extended) for each in range(100)]
+MORE_SEEDS = [pytest.param(SEEDS + each, marks=pytest.mark.extended) for each in range(102)]
 """The seeds of the scripts that run before a release."""
 
 
