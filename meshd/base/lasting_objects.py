@@ -1,4 +1,4 @@
-"""Hides the objects of a command's imports from the garbage collector."""
+"""Hides the objects of a process's first imports from the garbage collector."""
 
 import gc
 from collections.abc import Iterator

@@ -2,7 +2,8 @@
 
 from typing import TypeAlias
 
-from meshd.core.effects import Persist, ReadBlob, ReleaseBlob, RunShard, StopShard
+from meshd.core.effects import Persist, ReadBlob, ReleaseBlob
+from meshd.core.shard_runs import RunShard, StopShard
 
 Row: TypeAlias = tuple[str, bytes | None]
 """A write to the key-value store, as (key, value). A value of None deletes the key."""

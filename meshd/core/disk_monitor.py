@@ -9,6 +9,7 @@ from typing import Literal, TypeAlias
 
 from meshd.base.waits import Backoff
 from meshd.core.events import StoreChanged
+from meshd.core.storage import FREE_BYTES_MIN
 from protocols.types import MINUTE, SECOND, Duration, Instant
 
 DiskOperation: TypeAlias = Literal["commit", "probe"]
@@ -43,9 +44,6 @@ PROBE_NS = 2 * SECOND
 
 RECOVERY = Backoff(2 * SECOND, 32 * SECOND)
 """Time for which a sick disk must work before it is sound again. Each relapse doubles it."""
-
-FREE_BYTES_MIN = 1 << 20
-"""Free space below which a disk is full. A full disk needs twice as much to count as sound."""
 
 
 class DiskMonitor:

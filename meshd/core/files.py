@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from meshd.core.effects import RunShard
+from meshd.core.shard_runs import RunShard
 from protocols.files import OutputFile, PublishedFile
 from protocols.types import Cid, NodeId
 

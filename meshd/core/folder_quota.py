@@ -6,8 +6,8 @@ A daemon's worker and the simulator each measure the folder and its disk, and ap
 import msgspec
 from msgspec.structs import replace
 
-from meshd.core.disk_monitor import FREE_BYTES_MIN
-from meshd.core.effects import RunShard
+from meshd.core.shard_runs import RunShard
+from meshd.core.storage import FREE_BYTES_MIN
 from protocols.errors import MeshError
 from protocols.jobspec import SCRATCH_MB
 

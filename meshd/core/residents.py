@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 import msgspec
 
 from meshd.core.answers import RequestResult
-from meshd.core.effects import RunShard
 from meshd.core.folder_owner import FolderOwner
 from meshd.core.folder_quota import NEW_ACCOUNT, FolderAccount
+from meshd.core.shard_runs import RunShard
 from protocols.jobspec import JobSpec, ResidentSpec
 from protocols.types import Cid, Duration, NodeId, PacketId
 

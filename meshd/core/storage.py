@@ -10,6 +10,9 @@ DAMAGED = "blob-damaged"
 STORE_FAILED = "store-failed"
 """The code of a write that has failed for a reason other than room, which may or may not pass."""
 
+FREE_BYTES_MIN = 1 << 20
+"""Free space below which a disk is full. A full disk needs twice as much to count as sound."""
+
 NO_SPACE = ("store-full", "disk-full")
 """The codes of a write for which the blob store or its disk has no room at present."""
 

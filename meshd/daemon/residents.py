@@ -19,7 +19,7 @@ from meshd.core import (
     ResidentLoadChanged,
     RunResident,
 )
-from meshd.core.effects import ProgramAccess
+from meshd.core.shard_runs import ProgramAccess
 from meshd.daemon.access.guard import AccessGuard
 from meshd.daemon.access.programs import ProgramIdentity
 from meshd.daemon.api.program_channel import serve_channel

@@ -12,10 +12,10 @@ from meshd.core import (
     ResidentStarted,
     RunResident,
 )
-from meshd.core.disk_monitor import FREE_BYTES_MIN
 from meshd.core.folder_quota import FolderQuota, FolderUse, scratch_limit
 from meshd.core.gpus import GPU_SHORTAGE
 from meshd.core.shortage import SHORTAGES
+from meshd.core.storage import FREE_BYTES_MIN
 from protocols.errors import MeshError
 from protocols.jobspec import STOP_GRACE_S
 from protocols.types import MILLISECOND, SECOND, Duration, Instant

@@ -4,7 +4,8 @@ from random import Random
 
 import pytest
 
-from meshd.core.disk_monitor import FREE_BYTES_MIN, STALLED, DiskMonitor
+from meshd.core.disk_monitor import STALLED, DiskMonitor
+from meshd.core.storage import FREE_BYTES_MIN
 from protocols.types import SECOND
 
 

@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from meshd.core import BlobsHeld, FlushBlobs, OwnerKind, PayloadOffered, Persist, ReadBlob
-from meshd.core.disk_monitor import FREE_BYTES_MIN
 from meshd.core.ports import StoreBlocked
+from meshd.core.storage import FREE_BYTES_MIN
 from protocols.errors import MeshError
 from protocols.types import SECOND, NodeId, PacketId
 from tests.daemon.stub_ports import Stub, new_driver, ports_of

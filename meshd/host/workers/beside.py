@@ -14,8 +14,8 @@ from typing import TypeAlias
 import trio
 
 from meshd.core import ShardFinished
-from meshd.core.effects import ProgramAccess
 from meshd.core.folder_quota import scratch_limit
+from meshd.core.shard_runs import ProgramAccess
 from meshd.host.adapters.disk_space import free_bytes
 from meshd.host.workers.pipe import Assignment, LentFiles
 from meshd.host.workers.process import WorkerProcess

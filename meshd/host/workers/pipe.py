@@ -15,8 +15,8 @@ from typing import BinaryIO, NamedTuple
 
 import msgspec
 
-from meshd.core import RunShard, ShardFinished
 from meshd.core.folder_quota import FolderAccount
+from meshd.core.shard_runs import RunShard, ShardFinished
 from meshd.host.workers.sandbox.confinement import Confinement
 from protocols.errors import MeshError
 from protocols.types import MILLISECOND, Cid

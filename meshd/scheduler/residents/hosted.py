@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from meshd.core.effects import ProgramAccess
+from meshd.core.shard_runs import ProgramAccess
 from meshd.scheduler.jobs.holder.beside import HostedProgram
 from meshd.scheduler.residents.member import ResidentMember
 from protocols.jobspec import ResidentSpec

@@ -6,15 +6,16 @@ from pathlib import Path
 
 import pytest
 
+from meshd.host.workers.sandbox.launcher import worker_command
 from tests import patience
 
 pytestmark = pytest.mark.long
 
-WORKER = [sys.executable, "-P", "-m", "meshd.host.workers.child.main"]
+WORKER = worker_command("meshd.host.workers.child.main", None)
 """The command line that starts a worker process."""
 
 
-def test_a_worker_imports_no_network_and_no_keys() -> None:
+def test_a_worker_imports_no_network_no_keys_and_no_events_of_a_node() -> None:
     program = (
         "import sys; from meshd.host.workers.child.main import *; "
         "Worker(Path(), DaemonFiles()).load_runtimes(); print(*sys.modules)"
@@ -29,6 +30,8 @@ def test_a_worker_imports_no_network_and_no_keys() -> None:
         "asyncio",
         "sqlite3",
         "meshd.daemon.driver",
+        "meshd.core.events",
+        "meshd.core.vocabulary",
     }
 
 

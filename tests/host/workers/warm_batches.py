@@ -10,7 +10,7 @@ from meshd.base.python_version import python_version
 from meshd.client import Job
 from meshd.client.function_job import build_function_job, values_in
 from meshd.core import ShardFinished
-from meshd.core.effects import WarmOwner
+from meshd.core.shard_runs import WarmOwner
 from protocols.jobspec import RunOptions
 from protocols.warm import WARM_COMMAND
 from tests import patience

@@ -154,7 +154,3 @@ def main() -> None:
             for call in reader.feed(data):
                 reply = host.answer(calls.decode(call))
                 channel.sendall(delimited(msgspec.msgpack.encode(reply)))
-
-
-if __name__ == "__main__":
-    main()

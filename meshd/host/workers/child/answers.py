@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from meshd.core import RunShard
+from meshd.core.shard_runs import RunShard
 from meshd.host.workers.child.passing_errors import raise_if_passing
 from meshd.host.workers.child.program_error import ProgramError
 from meshd.host.workers.child.run_folder import RunFolder

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from meshd.core import RunShard
+from meshd.core.shard_runs import RunShard
 
 KEPT_S = 2.0
 """Time for which an idle worker keeps a job's unpacked files for another shard of that job."""

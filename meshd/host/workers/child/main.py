@@ -24,7 +24,7 @@ import msgspec
 from msgspec import UNSET
 
 from meshd.base.distribution import has_runtime
-from meshd.core import RunShard, ShardFinished
+from meshd.core.shard_runs import RunShard, ShardFinished
 from meshd.core.shortage import Shortage
 from meshd.host.workers.child import command, limits
 from meshd.host.workers.child.answers import take_answers
@@ -358,7 +358,3 @@ class Worker:
                 shutil.copyfileobj(code, file)  # if this fails, `load` reports `UNLOADABLE`
             compiled = str(copy)
         return self._modules.load(shard, source, compiled)
-
-
-if __name__ == "__main__":
-    main()

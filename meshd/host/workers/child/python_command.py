@@ -4,7 +4,7 @@ import socket
 from pathlib import Path
 from typing import BinaryIO
 
-from meshd.core import RunShard
+from meshd.core.shard_runs import RunShard
 from protocols.jobspec import PIPE_VARIABLE
 
 

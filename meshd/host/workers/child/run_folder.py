@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from meshd.base.log_text import decode_excerpt
-from meshd.core import RunShard
 from meshd.core.files import UPSTREAM_MISSING
+from meshd.core.shard_runs import RunShard
 from meshd.host.adapters.file_copy import COPY_BYTES, append_file, append_reflink
 from meshd.host.adapters.folder_archive import ArchiveError, unpack
 from meshd.host.workers.child.kept_files import KeptFiles

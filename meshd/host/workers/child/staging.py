@@ -4,7 +4,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from meshd.core import ShardFinished
+from meshd.core.shard_runs import ShardFinished
 from meshd.host.adapters.file_copy import COPY_BYTES
 from meshd.host.workers.pipe import Assignment
 from meshd.host.workers.sandbox.opened import DaemonFiles

@@ -22,7 +22,7 @@ from wasmtime import ExitTrap, Module, Store, Trap, TrapCode, WasiConfig, Wasmti
 from wasmtime.component import Component
 
 from meshd.base.pauses import STALL_NS, PauseAwareTimer
-from meshd.core import RunShard
+from meshd.core.shard_runs import RunShard
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.answers import answers_environment
 from meshd.host.workers.child.model_cache import ModelCache

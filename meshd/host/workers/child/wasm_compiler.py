@@ -31,7 +31,3 @@ def main() -> None:
         print_status(error.message)
         sys.exit(BAD_MODULE_STATUS)
     print_bytes(bytes(code))
-
-
-if __name__ == "__main__":
-    main()

@@ -15,8 +15,8 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from pathlib import Path
 
-from meshd.core import RunShard
 from meshd.core.folder_quota import FolderAccount, FolderQuota, FolderUse, scratch_limit
+from meshd.core.shard_runs import RunShard
 from meshd.host.adapters.disk_space import free_bytes, used_bytes
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.process_tree import (

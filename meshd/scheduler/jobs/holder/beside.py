@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from meshd.core import RunShard, ShardFinished
-from meshd.core.effects import ProgramAccess
+from meshd.core.shard_runs import ProgramAccess
 from meshd.core.storage import NO_ROOM_FOR_BLOB
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
