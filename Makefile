@@ -18,7 +18,7 @@ BIN := $(VENV)/bin
 # These files record that VENV has what users need, and that it also has the developers' tools.
 RUNNABLE := $(VENV)/.runnable
 READY := $(VENV)/.ready
-# Three workers suit two cores: a third of the time of tests is waiting for daemons.
+# Three workers suit two cores, because tests wait for daemons. The long tests wait more, and get four.
 PYTEST := OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder
 # A test that hangs for longer than any of its own time-outs fails, and shows where its threads wait.
 WATCHDOG := -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
@@ -58,7 +58,7 @@ test: setup ## Run the quick tests (ARGS='-k custody' selects some)
 	$(PYTEST) $(WATCHDOG) -m 'not long' --ignore tests/tidy --durations 5 $(or $(ARGS),--cpu-times=quick) # make check runs those
 
 test-long: setup ## Run the long tests: real time, stored scenarios, the manual's commands
-	$(PYTEST) $(WATCHDOG) -m 'long and not extended' $(or $(ARGS),--cpu-times=long)
+	$(PYTEST) -n 4 $(WATCHDOG) -m 'long and not extended' --ignore tests/tidy $(or $(ARGS),--cpu-times=long)
 
 test-changed: setup ## Run the quick and long tests of what you changed (BASE=HEAD~1, or SUBJECTS=routing)
 	files=$$($(BIN)/python -m tests.subjects --base '$(BASE)' --subjects $(SUBJECTS)) && \
