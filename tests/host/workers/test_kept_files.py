@@ -10,10 +10,10 @@ from typing import cast
 import pytest
 
 from meshd.core import RunShard
-from meshd.core.effects import RunOptions
 from meshd.host.adapters.folder_archive import list_entries, pack
 from meshd.host.workers.child import kept_files
 from meshd.host.workers.child.kept_files import KeptFiles
+from protocols.jobspec import RunOptions
 from tests.daemon.conftest import until
 from tests.host.workers.worker_harness import WorkerHarness
 
