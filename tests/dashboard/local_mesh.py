@@ -24,6 +24,10 @@ class LocalMesh:
     def status_of(self, job: str) -> str:
         return next(row["status"] for row in self.run("job", "ls") if row["job"] == job)
 
+    def log_of(self, job: str) -> str:
+        result = meshd("job", "logs", job, MESHD_HOME=str(self.folder))
+        return result.out + result.err
+
     def faults(self) -> list[list[str]]:
         links = self.run("local", "ls")["links"]
         return sorted(sorted(link["between"]) for link in links if link["fault"])

@@ -20,10 +20,16 @@ pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
-def ring(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalMesh]:
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder that the ring's jobs can read."""
+    return tmp_path_factory.mktemp("shared")
+
+
+@pytest.fixture(scope="module")
+def ring(tmp_path_factory: pytest.TempPathFactory, shared: Path) -> Iterator[LocalMesh]:
     mesh = LocalMesh(tmp_path_factory.mktemp("ring") / "home")
     try:
-        mesh.run("local", "up", "4", "--topology", "ring")
+        mesh.run("local", "up", "4", "--topology", "ring", "--share", str(shared))
         yield mesh
     finally:
         mesh.run("local", "down")
@@ -211,15 +217,20 @@ def test_the_page_outlives_a_pause_and_a_restart(page: Page, ring: LocalMesh) ->
 
 
 def test_jobs_from_before_a_restart_keep_their_time_and_their_shards(
-    page: Page, ring: LocalMesh, tmp_path: Path
+    page: Page, ring: LocalMesh, shared: Path, tmp_path: Path
 ) -> None:
     page.set_viewport_size({"width": 1_280, "height": 800})
     ring.run("job", "run", "--id=older", "--name=older", "true")
-    command = '["sh", "-c", "echo said {shard} >&2; sleep 2"]'
+    last_goes_on = f"[ {{shard}} = 9 ] && [ ! -e {shared}/end ]"
+    say = "echo said {shard} >&2"
+    command = f'["sh", "-c", "while {say}; sleep 2; {last_goes_on}; do :; done; {say}"]'
     (tmp_path / "job.toml").write_text(f'name = "under"\ncommand = {command}\nshards = 10\n')
     ring.run("job", "submit", "--detach", "--id=under", str(tmp_path / "job.toml"))
     with page.expect_event("load"):
         ring.run("restart")
+    log_or_referral = re.compile(r"said \d|meshd job logs")
+    until(lambda: log_or_referral.search(ring.log_of("under")), 90)
+    (shared / "end").touch()
     until(lambda: ring.status_of("under") == "completed", 90)
     page.keyboard.press("Escape")
     click(page, "older")
@@ -233,7 +244,7 @@ def test_jobs_from_before_a_restart_keep_their_time_and_their_shards(
     until(lambda: len({text.split()[0] for text in shards.all_inner_texts()}) == 10, 30)
     expect(page.locator("body")).not_to_contain_text(re.compile("remote job", re.IGNORECASE))
     click(page, "Logs")
-    expect(page.locator("#why samp")).to_contain_text(re.compile(r"said \d|meshd job logs"))
+    expect(page.locator("#why samp")).to_contain_text(log_or_referral)
 
 
 @pytest.mark.extended
