@@ -59,7 +59,7 @@ async def test_no_alteration_ends_a_daemon_or_breaks_its_answers(tmp_path: Path)
             authenticate=PairwiseMac(a.identity).authenticate,
             cipher=PairwiseCipher(a.identity),
         )
-        to = SimpleNamespace(id=b.identity.node_id)
+        to = SimpleNamespace(id=b.identity.node_id, node=b.node)
         for sample, taken in messages:
             for data, what in taken.items():
                 for name, real in ((sample.source, me), (sample.destination, to.id)):
