@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        """Import the vocabulary on first use, because it would double the start of a worker."""
+        """Import the vocabulary on first use, so that a worker starts without it."""
         if not name[:1].isupper():  # such as a submodule that is about to be imported
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return globals().setdefault(name, getattr(import_module("meshd.core.vocabulary"), name))
